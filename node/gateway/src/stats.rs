@@ -68,14 +68,7 @@ impl Histogram {
     pub fn percentile(&self, fraction: f64) -> u64 {
         let total: u64 = self.counts.iter().sum();
         let rank = (total as f64 * fraction).ceil().max(1.0) as u64;
-        let mut cumulative = 0;
-        for (index, count) in self.counts.iter().enumerate() {
-            cumulative += count;
-            if cumulative >= rank {
-                return upper_bound(index);
-            }
-        }
-        0
+        self.cumulative().find(|(_, count)| *count >= rank).map_or(0, |(bound, _)| bound)
     }
 
     /// Returns the upper bound in nanoseconds and the cumulative count of each non-empty bucket.

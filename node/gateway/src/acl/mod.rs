@@ -93,28 +93,17 @@ pub(crate) struct AclParts {
 
 impl Acl {
     pub(crate) fn new(parts: AclParts) -> Self {
-        let AclParts {
-            local,
-            config,
-            registry,
-            clients,
-            service,
-            forwarder,
-            stats,
-            instruments,
-            clock,
-        } = parts;
         let acl = Acl {
-            config,
-            registry,
-            clients,
-            service,
-            forwarder,
-            stats,
-            instruments,
-            clock,
+            config: parts.config,
+            registry: parts.registry,
+            clients: parts.clients,
+            service: parts.service,
+            forwarder: parts.forwarder,
+            stats: parts.stats,
+            instruments: parts.instruments,
+            clock: parts.clock,
             effective: RefCell::default(),
-            local,
+            local: parts.local,
             replicated: RefCell::default(),
             provisional: RefCell::new(Box::new(|_| Vec::new())),
             record: RefCell::default(),

@@ -89,8 +89,7 @@ impl<T: Transport> Acceptor<T> {
     ) {
         if is_full && self.is_encrypted {
             // An error reply would need a TLS handshake first, which is too expensive at the limit.
-            let rejected = &gateway.stats.connections_rejected;
-            rejected.set(rejected.get() + 1);
+            gateway.stats.connections_rejected.update(|count| count + 1);
             return;
         }
         if is_full {
@@ -172,8 +171,7 @@ fn evict_unauthenticated(gateway: &Gateway) -> bool {
 
 /// Counts a new connection. Returns `true` if `maxclients` has been reached.
 fn count_connection(gateway: &Gateway) -> bool {
-    let received = &gateway.stats.connections_received;
-    received.set(received.get() + 1);
+    gateway.stats.connections_received.update(|count| count + 1);
     gateway.clients.free_slots() == 0
 }
 
@@ -223,8 +221,7 @@ fn start_session(gateway: &Rc<Gateway>, stream: impl Socket + 'static, info: Con
 }
 
 fn reject(gateway: &Gateway, mut stream: impl Socket + 'static, reason: CommandError) {
-    let rejected = &gateway.stats.connections_rejected;
-    rejected.set(rejected.get() + 1);
+    gateway.stats.connections_rejected.update(|count| count + 1);
     tokio::task::spawn_local(async move {
         // Best effort: the connection is closed either way.
         let _ = stream.write_all(format!("-{reason}\r\n").as_bytes()).await;

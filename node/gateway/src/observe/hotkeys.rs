@@ -67,20 +67,17 @@ impl HotKeysTracker {
         started_ms: u64,
         cpu: CpuUse,
     ) -> HotKeysTracker {
-        let zero = ResourceUsage::default();
-        let (all, selected, sampled) = (zero, zero, zero);
-        let (end_state, keys) = (None, BTreeMap::new());
         HotKeysTracker {
             options,
             started_at,
             started_ms,
             cpu_at_start: cpu,
-            end_state,
-            all,
-            selected,
-            sampled,
+            end_state: None,
+            all: ResourceUsage::default(),
+            selected: ResourceUsage::default(),
+            sampled: ResourceUsage::default(),
             random_state: started_ms,
-            keys,
+            keys: BTreeMap::new(),
         }
     }
 
@@ -174,11 +171,8 @@ impl HotKeys {
     /// Whether the running session has reached its duration.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         let tracker = self.tracker.borrow();
-        let duration = tracker
-            .as_ref()
-            .and_then(|tracker| Some((tracker.started_at, tracker.options.duration?)));
-        self.is_on.get()
-            && duration.is_some_and(|(started_at, duration)| now >= started_at + duration)
+        let deadline = tracker.as_ref().and_then(|it| Some(it.started_at + it.options.duration?));
+        self.is_on.get() && deadline.is_some_and(|deadline| now >= deadline)
     }
 
     /// Records a command's cost.

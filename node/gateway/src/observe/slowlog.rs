@@ -43,24 +43,16 @@ impl CommandLog {
         amount: u64,
         at_s: u64,
     ) {
-        let is_script = source == Source::Script;
+        // As in Redis, script calls have no client. The enclosing script is slower and is
+        // logged with one.
+        let client = (source == Source::Client).then_some(executed.session);
         let entry = LoggedCommand {
             id: self.next_id,
             at_s,
             duration_or_size: amount,
             args: truncate_args(&redacted(&executed.args)),
-            // As in Redis, script calls have no client. The enclosing script is slower and is
-            // logged with one.
-            peer: if is_script {
-                String::new()
-            } else {
-                executed.session.endpoint.peer.to_string()
-            },
-            client_name: if is_script {
-                Vec::new()
-            } else {
-                executed.session.labels.name.borrow().clone()
-            },
+            peer: client.map(|it| it.endpoint.peer.to_string()).unwrap_or_default(),
+            client_name: client.map(|it| it.labels.name.borrow().clone()).unwrap_or_default(),
         };
         self.next_id += 1;
         self.entries.push_front(entry);

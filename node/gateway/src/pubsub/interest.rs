@@ -125,12 +125,8 @@ impl Interest {
     /// Waits until all peers have acknowledged update `sequence`, or for [`ACK_TIMEOUT`].
     pub(super) async fn wait_for_acks(&self, sequence: u64) {
         let all_acked = async {
-            loop {
-                let ack_changed = self.acks_changed.notified();
-                if self.is_acknowledged(sequence) {
-                    return;
-                }
-                ack_changed.await;
+            while !self.is_acknowledged(sequence) {
+                self.acks_changed.notified().await;
             }
         };
         // A peer that does not respond is about to lose its stream.

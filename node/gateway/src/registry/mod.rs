@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use quoris_engine::acl::CommandCatalog;
 use quoris_engine::commands::FAMILIES;
-use quoris_engine::spec::{Flags, KeyAccess};
+use quoris_engine::spec::Flags;
 use quoris_engine::{Args, Command, CommandTable, Run};
 use quoris_shard_api::CommandInfo;
 
@@ -141,7 +141,7 @@ impl Registry {
             let info = CommandInfo::new(entries.len() as u16, command, container);
             let has_handler = has_handler(&info);
             entries.push(CommandEntry {
-                pauses_as_write: is_paused_as_write(command, container),
+                pauses_as_write: is_paused_as_write(&info),
                 min_engine_version: command.spec.min_engine_version,
                 multi_role: MultiRole::for_command(command, container),
                 direct_access: DirectAccess::for_command(&info).filter(|_| !has_handler),
@@ -259,14 +259,11 @@ fn unknown_command_error(args: &Args<'_>) -> quoris_engine::CommandError {
 
 /// Whether `CLIENT PAUSE WRITE` applies, following Redis: `SCRIPT` subcommands are local there,
 /// while `PUBLISH` and the cardinality cached by `PFCOUNT` are replicated.
-fn is_paused_as_write(command: &Command, container: Option<&str>) -> bool {
-    let deletes_keys = || {
-        let specs = command.spec.key_specs.iter().flatten();
-        specs.clone().any(|keys| keys.access == KeyAccess::READ_DELETE)
-    };
+fn is_paused_as_write(info: &CommandInfo) -> bool {
+    let CommandInfo { command, container, .. } = *info;
     match command.run {
         Run::Write(_) | Run::Script(_) => container != Some("script"),
-        Run::Node => matches!(command.spec.name, "publish" | "spublish") || deletes_keys(),
+        Run::Node => matches!(command.spec.name, "publish" | "spublish") || info.deletes_keys(),
         _ => command.spec.name == "pfcount",
     }
 }

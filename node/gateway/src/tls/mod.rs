@@ -39,6 +39,7 @@ pub struct Tls {
     pending: Cell<Option<PendingReload>>,
 }
 
+#[derive(Clone)]
 struct ActiveTls {
     server: Arc<ServerConfig>,
     handshakes: Rc<Handshakes>,
@@ -171,12 +172,7 @@ impl Tls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let parts = self
-            .active
-            .borrow()
-            .as_ref()
-            .map(|active| (Arc::clone(&active.server), Rc::clone(&active.handshakes)));
-        let (server, handshakes) = parts?;
+        let ActiveTls { server, handshakes, .. } = self.active.borrow().clone()?;
         let result: io::Result<_> = handshakes.accept(stream, server, on_input).await;
         let result = result.map(|stream| (stream.client_name(), stream));
         result.inspect_err(|error| tracing::debug!(%peer, %error, "TLS handshake failed")).ok()
