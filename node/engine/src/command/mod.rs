@@ -1,4 +1,4 @@
-//! What a command is, and what its handler can use. The handlers are in [`crate::commands`].
+//! Command declarations and the API of their handlers. The handlers are in [`crate::commands`].
 //!
 //! A [`Command`] has a [specification](spec), from which [permissions](acl) and [memory
 //! bounds](growth) follow. Its handler gets [`Args`] and a [context], and leaves [effects] and the

@@ -1,4 +1,4 @@
-//! What a write does to an expiration time.
+//! TTL updates.
 
 /// The TTL update to apply when the value of a key or field is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -73,7 +73,7 @@ enum StopReason {
     TimeLimit,
     /// A write did not fit into the process after earlier ones did.
     OutOfMemory,
-    /// The same, but the earlier writes remain: they are irreversible, and no other node has the data.
+    /// Like `OutOfMemory`, after an irreversible write that remains because no other node has the data.
     OutOfMemoryOnOnlyCopy,
 }
 
