@@ -589,3 +589,14 @@ fn config_resetstat_resets_counters() {
         assert!(memory.contains(&"lazyfreed_objects:0".to_owned()), "{memory:?}");
     });
 }
+
+#[test]
+fn invalid_numbers_get_the_replies_of_redis() {
+    with_node(&[], |server| async move {
+        let mut client = Client::connect(&server).await;
+        let not_integer = "-ERR value is not an integer or out of range\r\n";
+        client.assert_reply("WAITAOF x 0 1", not_integer).await;
+        client.assert_reply("REPLCONF listening-port x", not_integer).await;
+        client.assert_reply("CLIENT LIST ID -1", "$0\r\n\r\n").await;
+    });
+}

@@ -79,6 +79,9 @@ fn replconf(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         }
         return Ok(Outcome::Done);
     }
+    for index in (1..args.len()).step_by(2).filter(|at| args.is_keyword(*at, "listening-port")) {
+        parse_i64(&args[index + 1]).ok_or(error::NOT_INTEGER)?;
+    }
     link.get_or_insert_default().configure(&args);
     reply_ok(reply)
 }

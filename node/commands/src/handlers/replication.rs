@@ -86,8 +86,12 @@ fn wait(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
 }
 
 fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let numlocal = parse_i64(&args[1]).filter(|count| (0..=1).contains(count));
-    let numlocal = numlocal.ok_or(error::OUT_OF_RANGE)?;
+    let numlocal = parse_i64(&args[1]).ok_or(error::NOT_INTEGER)?;
+    if !(0..=1).contains(&numlocal) {
+        return Err(error::CommandError::fixed(
+            "ERR value is out of range, value must between 0 and 1",
+        ));
+    }
     let numreplicas = parse_i64(&args[2]).filter(|count| *count >= 0);
     let numreplicas = numreplicas.ok_or(error::MUST_BE_POSITIVE)?;
     let deadline = parse_deadline(&args[3])?;

@@ -54,9 +54,9 @@ fn list(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
             clients.list().into_iter().filter(|it| ClientType::from_session(it) == kind).collect()
         }
         Some(b"id") if args.len() > 3 => {
-            let ids: Result<Vec<u64>> =
-                args.from(3).map(|id| options::bounded(id, 0.., INVALID_ID)).collect();
-            ids?.into_iter().filter_map(|id| clients.get(id)).collect()
+            let ids: Result<Vec<i64>> =
+                args.from(3).map(|id| options::bounded(id, .., INVALID_ID)).collect();
+            ids?.into_iter().filter_map(|id| clients.get(id.try_into().ok()?)).collect()
         }
         Some(_) => return Err(error::SYNTAX),
     };
