@@ -102,6 +102,13 @@ impl Frontend for Gateway {
         (self.clients.output_budget_bytes() / 2).saturating_sub(self.buffer_bytes())
     }
 
+    fn make_room_for_reply(&self, session: &Session, bytes: usize) {
+        // Its buffer can double.
+        if 2 * bytes > self.clients.output_bytes_max() {
+            self.clients.end_contention(session);
+        }
+    }
+
     fn expiry_cutoff_ms(&self, now_ms: u64) -> u64 {
         self.expiry_ms(now_ms)
     }

@@ -183,6 +183,9 @@ pub trait Frontend: 'static {
         usize::MAX
     }
 
+    /// Closes the largest other clients if they keep a reply of this many bytes from fitting.
+    fn make_room_for_reply(&self, _: &Self::Client, _bytes: usize) {}
+
     /// Returns a sink for replies whose execution starts at `now`.
     fn reply_sink(self: &Rc<Self>, now: Instant) -> Self::Sink<'_>;
 

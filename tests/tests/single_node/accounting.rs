@@ -269,3 +269,24 @@ fn buffers_of_another_node_in_the_process_do_not_reduce_the_room_for_data() {
     let after = settled_capacity();
     assert!(after + 12 * MB > before, "from {before} to {after}");
 }
+
+#[test]
+fn blocked_readers_that_do_not_read_are_closed_instead_of_a_consumer() {
+    let node = start_on_small_machine(&[]);
+    pipeline(&node, (0..70).map(|key| format!("SETRANGE {key} 1000000 x")));
+    query_text(node.address(), "XGROUP CREATE stream group 0 MKSTREAM");
+    let send = |request: &[u8]| {
+        let mut conn = RespConnection::connect(node.address()).unwrap();
+        conn.send(request).unwrap();
+        conn
+    };
+    let _idle: Vec<_> = (0..20).map(|_| send(b"XREAD BLOCK 0 STREAMS stream 0\r\n")).collect();
+    let mut consumer = send(b"XREADGROUP GROUP group c BLOCK 0 STREAMS stream >\r\n");
+    wait::until("all are blocked", || {
+        (info(node.address(), "blocked_clients") == Some(21)).then_some(())
+    });
+    let added =
+        send(b"").call(&["XADD", "stream", "1-1", "field", &"x".repeat(6_000_000)]).unwrap();
+    assert_eq!(text(&added), "1-1");
+    assert!(consumer.reply().unwrap().as_slice().is_some());
+}

@@ -315,7 +315,9 @@ fn assert_survives_many_clients(
     drop(connect().call(trigger));
     wait::until("clients are evicted or rejected", || {
         let count = |field| info::<u64>(node.address(), field).expect("the node is running");
-        (count("evicted_clients") + count("total_error_replies") > 0).then_some(())
+        // The replies to stream readers wait for room, and may all fit into socket buffers.
+        let are_served = trigger[0] == "XADD" && count("blocked_clients") == 0;
+        (are_served || count("evicted_clients") + count("total_error_replies") > 0).then_some(())
     });
     drop(clients);
     wait::until("writes are accepted", || {

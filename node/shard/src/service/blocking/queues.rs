@@ -56,8 +56,8 @@ pub(crate) struct BlockedClients<C> {
     /// Keys whose waiters must be checked after the current entry is applied.
     pub(super) ready_keys: RefCell<Vec<(u16, Vec<u8>)>>,
     pub(super) deadline_changed: Notify,
-    /// Since when no large reply to a stream waiter has found room.
-    pub(super) no_room_since: Cell<Option<Instant>>,
+    /// While large replies to stream waiters have no room: when the next is produced anyway.
+    pub(super) room_deadline: Cell<Option<Instant>>,
     /// The keys for which such a reply is waiting.
     pub(super) postponed_keys: RefCell<Vec<(u16, Vec<u8>)>>,
     pub(super) reply_postponed: Notify,
@@ -73,7 +73,7 @@ impl<C> Default for BlockedClients<C> {
             last_sequence: Cell::new(0),
             ready_keys: RefCell::default(),
             deadline_changed: Notify::new(),
-            no_room_since: Cell::default(),
+            room_deadline: Cell::default(),
             postponed_keys: RefCell::default(),
             reply_postponed: Notify::new(),
         }

@@ -30,8 +30,10 @@ use crate::service::Service;
 /// A reply of at most this size never waits for room.
 const SMALL_REPLY_BYTES: usize = 4 << 10;
 const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(5);
-/// After this long without room, replies are produced anyway, which closes the largest clients.
+/// After this long without room, replies are produced anyway, and can close the largest clients …
 const ROOM_TIMEOUT: Duration = Duration::from_secs(3);
+/// … at this rate, so that those are the clients that do not read.
+const OVERDUE_BYTES_PER_SECOND: f64 = 40e6;
 
 type Waiters<C> = Vec<Rc<Waiter<C>>>;
 
@@ -63,7 +65,7 @@ impl<F: Frontend> Service<F> {
                 let (command, args) =
                     (self.command(waiter.command.command_index).command, waiter.command.args());
                 let bytes = self.engine.borrow().estimate_reply_bytes(db, command, &args);
-                if self.postpone_reply(db, key, bytes) {
+                if self.postpone_reply(&waiter.client, db, key, bytes) {
                     return has_enqueued;
                 }
                 self.open_batch.borrow_mut().reply_bytes += bytes;
@@ -92,7 +94,7 @@ impl<F: Frontend> Service<F> {
             let mut writer = Writer::new(&mut reply, client.protocol());
             let result = self.engine.borrow().read(params, command.command, call.args, &mut writer);
             if result.is_ok() && !is_null_reply(&reply) {
-                if self.postpone_reply(db, key, reply.len()) {
+                if self.postpone_reply(&waiter.client, db, key, reply.len()) {
                     return;
                 }
                 let duration = sink.stop_timer(&call);
@@ -104,7 +106,7 @@ impl<F: Frontend> Service<F> {
     }
 
     /// Whether a reply of `bytes` must wait for room. `key` is then checked again later.
-    fn postpone_reply(&self, db: u16, key: &[u8], bytes: usize) -> bool {
+    fn postpone_reply(&self, client: &F::Client, db: u16, key: &[u8], bytes: usize) -> bool {
         if bytes <= SMALL_REPLY_BYTES {
             return false;
         }
@@ -112,12 +114,17 @@ impl<F: Frontend> Service<F> {
             self.pending_batches.borrow().batches().map(|batch| batch.reply_bytes).sum();
         let is_full =
             in_flight + self.open_batch.borrow().reply_bytes >= self.frontend().reply_room_bytes();
-        let since = &self.blocked.no_room_since;
-        since.update(|since| is_full.then(|| since.unwrap_or_else(Instant::now)));
-        let waits = since.get().is_some_and(|since| since.elapsed() < ROOM_TIMEOUT);
+        let (deadline, now) = (&self.blocked.room_deadline, Instant::now());
+        deadline.update(|deadline| is_full.then(|| deadline.unwrap_or(now + ROOM_TIMEOUT)));
+        let Some(due_at) = deadline.get() else { return false };
+        let waits = due_at > now + ROOM_RETRY_INTERVAL;
         if waits {
             self.blocked.postponed_keys.borrow_mut().push((db, key.to_vec()));
             self.blocked.reply_postponed.notify_one();
+        } else {
+            let delay = Duration::from_secs_f64(bytes as f64 / OVERDUE_BYTES_PER_SECOND);
+            deadline.set(Some(due_at.max(now) + delay));
+            self.frontend().make_room_for_reply(client, in_flight + bytes);
         }
         waits
     }
