@@ -1,5 +1,5 @@
 //! `FUNCTION` subcommands whose changes must be agreed on cluster-wide. See
-//! [`quoris_shard::functions`].
+//! `node/shard/src/libraries/`.
 
 use std::time::Duration;
 
