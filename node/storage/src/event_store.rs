@@ -13,11 +13,15 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread;
+use std::time::Duration;
 
 /// sled's default is a gigabyte.
 const CACHE_BYTES: u64 = 1024 * 1024;
 /// Interval of sled's background flush. [`EventStore::flush`] writes records sooner.
 const FLUSH_INTERVAL_MS: u64 = 10_000;
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An error of the event store.
 #[derive(Debug, thiserror::Error)]
@@ -140,8 +144,22 @@ impl EventStore {
     ///
     /// # Errors
     /// As [`EventStore::series`].
+    #[expect(clippy::disallowed_methods, reason = "the simulation has no event store")]
     pub fn flush(&self) -> Result<(), EventStoreError> {
-        self.database.flush().map(drop).map_err(database_error(&self.path))
+        // If the background flush seals a buffer during an insert and its write fails, sled 0.34
+        // does not wake the threads that wait for that buffer. Another flush does.
+        let (running, finished) = channel::<()>();
+        let wake_if_stuck = move || {
+            if finished.recv_timeout(FLUSH_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+                drop(self.database.flush());
+            }
+        };
+        thread::scope(move |scope| {
+            let _running = running;
+            // The flush is attempted also if no thread is available.
+            drop(thread::Builder::new().stack_size(256 << 10).spawn_scoped(scope, wake_if_stuck));
+            self.database.flush().map(drop).map_err(database_error(&self.path))
+        })
     }
 }
 
@@ -186,24 +204,6 @@ impl Series {
             .map_err(database_error(&self.path))?;
         records.reverse();
         Ok(records)
-    }
-
-    /// Deletes the records for which `keep` returns false, visiting the oldest first.
-    ///
-    /// # Errors
-    /// As [`EventStore::series`].
-    pub fn retain(
-        &mut self,
-        mut keep: impl FnMut(RecordId) -> bool,
-    ) -> Result<(), EventStoreError> {
-        for key in self.tree.iter().keys() {
-            let key = key.map_err(database_error(&self.path))?;
-            if !RecordId::from_key(&key).is_some_and(&mut keep) {
-                self.tree.remove(key).map_err(database_error(&self.path))?;
-                self.count -= 1;
-            }
-        }
-        Ok(())
     }
 }
 

@@ -31,12 +31,11 @@ fn records_are_returned_in_time_order() {
         events.push(at_ms, b"e").unwrap();
     }
     assert_eq!(newest_as_strings(&events, 0, 99), ["c", "d", "e", "e", "e"]);
-    events.retain(|id| id.at_ms != 300).unwrap();
     drop((events, others, store));
 
     let store = EventStore::open(dir.path()).unwrap();
     let mut events = store.series("events", 4).unwrap();
-    assert_eq!(newest_as_strings(&events, 0, 99), ["c", "e", "e", "e"]);
+    assert_eq!(newest_as_strings(&events, 0, 99), ["c", "d", "e", "e", "e"]);
     events.push(500, b"f").unwrap();
     assert_eq!(newest_as_strings(&events, 0, 99), ["e", "e", "e", "f"]);
 }
