@@ -91,8 +91,8 @@ pub use self::poison::ApplyMonitor;
 pub use self::service::{CommandSet, REQUEST_BYTES_MAX, Service};
 pub use self::settings::PendingSettings;
 pub use self::shard::{
-    DefragStep, EngineStats, ReloadError, Shard, ShardMachine, ShardMigrationHandler, ShardParts,
-    empty_engine,
+    DefragStep, EngineStats, KeyView, ReloadError, Shard, ShardMachine, ShardMigrationHandler,
+    ShardParts, empty_engine,
 };
 pub use self::stats::ShardStats;
 pub use self::time_reset::ResetTimeError;

@@ -16,8 +16,8 @@ use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::session::Session;
 use quoris_gateway::{Gateway, ParkedClients, node_error};
 use quoris_resp::encode_command;
-use quoris_shard::Shard;
 use quoris_shard::tags::MIGRATE_COMMAND_DELETE;
+use quoris_shard::{KeyView, Shard};
 use quoris_shard_api::Writes;
 use tokio::time::{Instant, sleep};
 
@@ -71,15 +71,14 @@ impl MigrateTask {
         let keys: Vec<&[u8]> = self.request.keys.iter().map(Vec::as_slice).collect();
         let shard = &self.shard;
         // Like any read, this sees an expiry only once it is committed.
-        if shard.has_pending_expiry(self.db)
+        if shard.committed_keys().await.has_pending_expiry(self.db)
             && tokio::time::timeout(COMMIT_TIMEOUT, shard.commit_current_time()).await != Ok(true)
         {
             return Err(node_error::TRY_AGAIN);
         }
-        let Some(bytes_max) = keys.iter().filter_map(|key| shard.dump_bytes(self.db, key)).max()
-        else {
-            return Ok("NOKEY");
-        };
+        let largest =
+            |view: KeyView<'_>| keys.iter().filter_map(|key| view.dump_bytes(self.db, key)).max();
+        let Some(bytes_max) = largest(shard.committed_keys().await) else { return Ok("NOKEY") };
         // Peak memory is twice the largest `DUMP` payload, which is copied into the request.
         if 2 * bytes_max > shard.output_bytes_max() {
             return Err(quoris_engine::error::OUT_OF_MEMORY);
@@ -112,7 +111,9 @@ impl MigrateTask {
     ) -> (Vec<Transferred<'a>>, Option<CommandError>) {
         let mut sent = Vec::new();
         for key in keys {
-            let Some(dump) = self.shard.dump_key(self.db, key) else { continue };
+            let Some(dump) = self.shard.committed_keys().await.dump_key(self.db, key) else {
+                continue;
+            };
             let now_ms = self.shard.now_ms();
             let ttl_ms = dump
                 .expire_at_ms
@@ -138,9 +139,10 @@ impl MigrateTask {
     async fn delete_transferred(&self, transferred: &[Transferred<'_>]) -> Result {
         self.shard.propose(MIGRATE_COMMAND_DELETE, deletion_payload(self.db, transferred));
         let deadline = Instant::now() + COMMIT_TIMEOUT;
-        let is_still_present =
-            |(key, digest): &Transferred<'_>| self.shard.is_key_unchanged(self.db, key, *digest);
-        while transferred.iter().any(is_still_present) {
+        let is_any_present = |view: KeyView<'_>| {
+            transferred.iter().any(|(key, digest)| view.is_key_unchanged(self.db, key, *digest))
+        };
+        while self.shard.keys().map_or(true, is_any_present) {
             if !self.shard.group().is_leader() || Instant::now() > deadline {
                 return Err(node_error::OUTCOME_UNKNOWN);
             }

@@ -5,13 +5,14 @@
 //!
 //! | Need | Method | During a speculation |
 //! |---|---|---|
-//! | The committed state | [`EngineCell::committed`], then [`EngineCell::borrow`] | Waits |
+//! | The committed state | [`EngineCell::borrow_committed`] | Waits |
 //! | The same, if available | [`EngineCell::try_borrow`], [`EngineCell::try_borrow_mut`] | Fails |
 //! | Certain keys | [`EngineCell::borrow_for_read`], [`EngineCell::key_state`] | Only unwritten keys |
 //! | Estimates, settings, slot states | [`EngineCell::metadata`] | Succeeds |
 //! | Work that leaves the data as it is | [`EngineCell::maintenance`] | Succeeds |
 //!
-//! The last two return [views] without access to values.
+//! The last two return [views] without access to values. [`EngineCell::borrow`] and
+//! [`EngineCell::borrow_mut`] assert the phase instead, and are for the code that runs entries.
 
 mod views;
 
@@ -184,12 +185,21 @@ impl EngineCell {
         Poll::Pending
     }
 
+    pub(crate) async fn borrow_committed(&self) -> Ref<'_, Engine> {
+        self.committed().await;
+        self.engine.borrow()
+    }
+
     /// Borrows the committed state, or from inside a speculation that speculation's own state.
+    #[inline]
+    pub(crate) fn borrow_if_visible(&self) -> Option<Ref<'_, Engine>> {
+        self.is_visible().then(|| self.engine.borrow())
+    }
+
     #[inline]
     #[track_caller]
     pub fn borrow(&self) -> Ref<'_, Engine> {
-        assert!(self.is_visible(), "the state is not committed");
-        self.engine.borrow()
+        self.borrow_if_visible().expect("the state is not committed")
     }
 
     /// Borrows the committed state in order to change it.

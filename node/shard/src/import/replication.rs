@@ -106,9 +106,8 @@ impl ReplicationImporter {
         }
         // Function libraries are loaded in the interpreter, which a paused script holds.
         poll_fn(|cx| self.clients.get().poll_ready(cx)).await;
-        self.engine.committed().await;
         let start_offset = self.applied_offset();
-        let payload = self.splitter.feed(requests, &self.engine.borrow())?;
+        let payload = self.splitter.feed(requests, &*self.engine.borrow_committed().await)?;
         if self.splitter.db_max >= self.engine.metadata().settings().databases {
             return Err(DataError::NoDatabase(self.splitter.db_max));
         }

@@ -39,10 +39,10 @@ impl FunctionLibraries {
                 return Err(TOPOLOGY_UNAVAILABLE);
             }
             admit(deadline).await?;
-            timeout_at(deadline, self.engine.committed())
+            let mut plan = timeout_at(deadline, self.engine.borrow_committed())
                 .await
-                .map_err(|_| TOPOLOGY_UNAVAILABLE)?;
-            let mut plan = self.engine.borrow().dry_run_function_change(args)?;
+                .map_err(|_| TOPOLOGY_UNAVAILABLE)?
+                .dry_run_function_change(args)?;
             let Some(sources) = plan.sources.take() else {
                 self.record_requested(&plan.already_applied_libraries).await;
                 return Ok(plan);

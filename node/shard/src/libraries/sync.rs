@@ -121,8 +121,7 @@ impl FunctionLibraries {
         if self.group.get().renew_lease().await.is_err() {
             return;
         }
-        self.engine.committed().await;
-        let sources = self.engine.borrow().function_sources();
+        let sources = self.engine.borrow_committed().await.function_sources();
         if let Err(error) =
             self.propose_libraries(version, sources, Instant::now() + RETRY_INTERVAL).await
         {

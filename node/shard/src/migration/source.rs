@@ -178,12 +178,14 @@ impl SlotSender {
             return None;
         }
         // Wait while a paused script borrows the engine.
-        access.engine.committed().await;
-        while access.engine.try_borrow_mut().is_err() {
-            sleep(PAUSE).await;
+        loop {
             access.engine.committed().await;
+            if let Ok(mut engine) = access.engine.try_borrow_mut() {
+                engine.begin_export(*job.id.as_bytes(), job.slots().collect());
+                break;
+            }
+            sleep(PAUSE).await;
         }
-        access.engine.borrow_mut().begin_export(*job.id.as_bytes(), job.slots().collect());
         let channel = Rc::<TransferChannel>::default();
         let mut streams = JoinSet::new();
         let (clock, route) = (Rc::clone(&self.clock), (job.id, attempt, job.to));

@@ -1,12 +1,12 @@
 //! Queries and maintenance for server commands, which have no access to the engine.
-//!
-//! A query that is described as needing the committed state may be called only while
-//! [`Shard::is_committed`] holds, or from inside the running speculation.
+
+use std::cell::Ref;
 
 use quoris_engine::ScriptingStats;
 use quoris_engine::inspect::KeyInfo;
 use quoris_engine::keyspace::{Database, DefragCursor, Entry};
 use quoris_engine::{Engine, MigratingKey, ReplicationStream, Slot};
+use quoris_shard_api::error::UNCOMMITTED;
 
 use super::Shard;
 use crate::budget::BackgroundTask;
@@ -59,6 +59,19 @@ impl Shard {
         self.engine.committed().await;
     }
 
+    /// # Errors
+    /// `-TRYAGAIN` during a speculation that the caller is not a part of.
+    pub fn keys(&self) -> quoris_engine::Result<KeyView<'_>> {
+        self.accountant.limit_step_bytes();
+        let engine = self.engine.borrow_if_visible().ok_or(UNCOMMITTED)?;
+        Ok(KeyView { shard: self, engine })
+    }
+
+    /// Like [`Shard::keys`], but waits for the end of a speculation.
+    pub async fn committed_keys(&self) -> KeyView<'_> {
+        KeyView { shard: self, engine: self.engine.borrow_committed().await }
+    }
+
     /// The committed key counts of the databases that have keys.
     pub fn key_counts(&self) -> Vec<KeyCount> {
         self.engine.key_counts()
@@ -107,76 +120,6 @@ impl Shard {
         }
     }
 
-    /// Describes a key for `DEBUG`. Needs the committed state.
-    pub fn inspect_key(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyInfo> {
-        self.accountant.limit_step_bytes();
-        self.engine.borrow().inspect(db, key, now_ms)
-    }
-
-    /// `DEBUG DIGEST`, or `None` if an element does not fit into memory. Needs the committed state.
-    pub fn content_digest(&self) -> Option<u128> {
-        self.accountant.limit_step_bytes();
-        self.engine.borrow().content_digest()
-    }
-
-    /// The number of keys in a slot of one database, or of all. Needs the committed state.
-    pub fn slot_key_count(&self, db: Option<u16>, slot: Slot) -> usize {
-        let engine = self.engine.borrow();
-        match db {
-            Some(db) => engine.keyspace().try_database(db).map_or(0, |it| it.slot_len(slot)),
-            None => databases(&engine).map(|database| database.slot_len(slot)).sum(),
-        }
-    }
-
-    /// Visits the names of the first `limit` keys in a slot. Needs the committed state.
-    pub fn for_each_slot_key(
-        &self,
-        db: u16,
-        slot: Slot,
-        limit: usize,
-        mut visit: impl FnMut(&[u8]),
-    ) {
-        let engine = self.engine.borrow();
-        let Some(database) = engine.keyspace().try_database(db) else { return };
-        database.slot_entries(slot).take(limit).for_each(|entry| visit(entry.key()));
-    }
-
-    /// Estimates the bytes of a slot from `sample_size` keys per database. Needs the committed
-    /// state.
-    pub fn estimate_slot_bytes(&self, slot: Slot, sample_size: usize) -> u64 {
-        let database_bytes = |database: &Database| {
-            let sampled = database.slot_len(slot).min(sample_size);
-            let bytes: usize =
-                database.slot_entries(slot).take(sampled).map(Entry::memory_bytes).sum();
-            bytes as u64 * database.slot_len(slot) as u64 / sampled.max(1) as u64
-        };
-        databases(&self.engine.borrow()).map(database_bytes).sum()
-    }
-
-    /// Whether something in `db` is due to expire. Needs the committed state.
-    pub fn has_pending_expiry(&self, db: u16) -> bool {
-        self.engine.borrow().has_pending_expiry(db, self.now_ms())
-    }
-
-    /// The approximate size of a key's `DUMP` payload, or `None` if the key does not exist. Needs
-    /// the committed state.
-    pub fn dump_bytes(&self, db: u16, key: &[u8]) -> Option<usize> {
-        let engine = self.engine.borrow();
-        let is_live = engine.is_live(db, key, AT_LAST_APPLIED_TIME);
-        is_live.then(|| engine.payload_bytes(db, key, AT_LAST_APPLIED_TIME))
-    }
-
-    /// Serializes a key for `MIGRATE`. Needs the committed state.
-    pub fn dump_key(&self, db: u16, key: &[u8]) -> Option<MigratingKey> {
-        self.engine.borrow().dump_for_migrate(db, key, AT_LAST_APPLIED_TIME)
-    }
-
-    /// Whether a key still has the value that [`Shard::dump_key`] returned with `digest`. Needs the
-    /// committed state.
-    pub fn is_key_unchanged(&self, db: u16, key: &[u8], digest: u128) -> bool {
-        self.engine.borrow().is_unchanged(db, key, digest, AT_LAST_APPLIED_TIME)
-    }
-
     /// `DEBUG RELOAD`: replaces the state with the result of loading its snapshot.
     ///
     /// # Errors
@@ -202,6 +145,76 @@ impl Shard {
         };
         let moved = self.step(&DEFRAG_TASK, |budget| engine.defragment(cursor, budget));
         moved.map_or(DefragStep::Finished, DefragStep::Moved)
+    }
+}
+
+/// The keys, without uncommitted writes of other clients.
+pub struct KeyView<'s> {
+    shard: &'s Shard,
+    engine: Ref<'s, Engine>,
+}
+
+impl KeyView<'_> {
+    /// Describes a key for `DEBUG`.
+    pub fn inspect_key(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyInfo> {
+        self.engine.inspect(db, key, now_ms)
+    }
+
+    /// `DEBUG DIGEST`, or `None` if an element does not fit into memory.
+    pub fn content_digest(&self) -> Option<u128> {
+        self.engine.content_digest()
+    }
+
+    /// The number of keys in a slot of one database, or of all.
+    pub fn slot_key_count(&self, db: Option<u16>, slot: Slot) -> usize {
+        match db {
+            Some(db) => self.engine.keyspace().try_database(db).map_or(0, |it| it.slot_len(slot)),
+            None => databases(&self.engine).map(|database| database.slot_len(slot)).sum(),
+        }
+    }
+
+    /// Visits the names of the first `limit` keys in a slot.
+    pub fn for_each_slot_key(
+        &self,
+        db: u16,
+        slot: Slot,
+        limit: usize,
+        mut visit: impl FnMut(&[u8]),
+    ) {
+        let Some(database) = self.engine.keyspace().try_database(db) else { return };
+        database.slot_entries(slot).take(limit).for_each(|entry| visit(entry.key()));
+    }
+
+    /// Estimates the bytes of a slot from `sample_size` keys per database.
+    pub fn estimate_slot_bytes(&self, slot: Slot, sample_size: usize) -> u64 {
+        let database_bytes = |database: &Database| {
+            let sampled = database.slot_len(slot).min(sample_size);
+            let bytes: usize =
+                database.slot_entries(slot).take(sampled).map(Entry::memory_bytes).sum();
+            bytes as u64 * database.slot_len(slot) as u64 / sampled.max(1) as u64
+        };
+        databases(&self.engine).map(database_bytes).sum()
+    }
+
+    /// Whether something in `db` is due to expire.
+    pub fn has_pending_expiry(&self, db: u16) -> bool {
+        self.engine.has_pending_expiry(db, self.shard.now_ms())
+    }
+
+    /// The approximate size of a key's `DUMP` payload, or `None` if the key does not exist.
+    pub fn dump_bytes(&self, db: u16, key: &[u8]) -> Option<usize> {
+        let is_live = self.engine.is_live(db, key, AT_LAST_APPLIED_TIME);
+        is_live.then(|| self.engine.payload_bytes(db, key, AT_LAST_APPLIED_TIME))
+    }
+
+    /// Serializes a key for `MIGRATE`.
+    pub fn dump_key(&self, db: u16, key: &[u8]) -> Option<MigratingKey> {
+        self.engine.dump_for_migrate(db, key, AT_LAST_APPLIED_TIME)
+    }
+
+    /// Whether a key still has the value that [`KeyView::dump_key`] returned with `digest`.
+    pub fn is_key_unchanged(&self, db: u16, key: &[u8], digest: u128) -> bool {
+        self.engine.is_unchanged(db, key, digest, AT_LAST_APPLIED_TIME)
     }
 }
 

@@ -16,7 +16,7 @@ use quoris_types::LogPosition;
 use tokio::task::JoinSet;
 
 pub use self::api::ShardMigrationHandler;
-pub use self::inspect::{DefragStep, EngineStats, ReloadError};
+pub use self::inspect::{DefragStep, EngineStats, KeyView, ReloadError};
 pub use self::machine::{ShardMachine, empty_engine};
 use crate::accountant::Accountant;
 use crate::admission::MemoryAdmission;

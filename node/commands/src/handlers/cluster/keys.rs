@@ -76,7 +76,7 @@ fn count_keys_in_slot(
     let number = options::integer(&args[2])?;
     let slot = checked_slot(number).ok_or(INVALID_SLOT)?;
     require_loaded(cx)?;
-    reply.count(cx.server.shard.slot_key_count(Some(cx.session.options.db.get()), slot));
+    reply.count(cx.server.shard.keys()?.slot_key_count(Some(cx.session.options.db.get()), slot));
     Ok(Outcome::Done)
 }
 
@@ -90,10 +90,10 @@ fn get_keys_in_slot(
     let count = options::integer(&args[3])?;
     let slot = checked_slot(number).filter(|_| count >= 0).ok_or(INVALID_SLOT_OR_COUNT)?;
     require_loaded(cx)?;
-    let (shard, db) = (&cx.server.shard, cx.session.options.db.get());
-    let limit = shard.slot_key_count(Some(db), slot).min(count as usize);
+    let (keys, db) = (cx.server.shard.keys()?, cx.session.options.db.get());
+    let limit = keys.slot_key_count(Some(db), slot).min(count as usize);
     reply.array(limit);
-    shard.for_each_slot_key(db, slot, limit, |key| reply.bulk(key));
+    keys.for_each_slot_key(db, slot, limit, |key| reply.bulk(key));
     Ok(Outcome::Done)
 }
 

@@ -9,6 +9,7 @@ use quoris_engine::{Args, CommandError, Result, SLOT_COUNT, Slot, error};
 use quoris_gateway::Outcome;
 use quoris_gateway::observe::slots::ResourceUsage;
 use quoris_resp::Writer;
+use quoris_shard::KeyView;
 
 use super::{failure, info_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
@@ -88,15 +89,15 @@ impl Metric {
     }
 
     /// Returns the value for one slot, measuring at most `sample_size` keys per database.
-    fn value(self, server: &Server, slot: Slot, sample_size: usize) -> u64 {
+    fn value(self, server: &Server, keys: &KeyView<'_>, slot: Slot, sample_size: usize) -> u64 {
         let ResourceUsage { time, bytes_in, bytes_out } =
             server.gateway.instruments.slots.get(slot);
         match self {
-            Metric::KeyCount => server.shard.slot_key_count(None, slot) as u64,
+            Metric::KeyCount => keys.slot_key_count(None, slot) as u64,
             Metric::CpuUsec => time.as_micros() as u64,
             Metric::NetworkBytesIn => bytes_in,
             Metric::NetworkBytesOut => bytes_out,
-            Metric::MemoryBytes => server.shard.estimate_slot_bytes(slot, sample_size),
+            Metric::MemoryBytes => keys.estimate_slot_bytes(slot, sample_size),
         }
     }
 }
@@ -142,7 +143,7 @@ impl SlotSelection {
         Ok(SlotSelection::Order { by, limit, ascending })
     }
 
-    fn slots(&self, server: &Server) -> Vec<Slot> {
+    fn slots(&self, server: &Server, keys: &KeyView<'_>) -> Vec<Slot> {
         let all = Slot::all().filter(|slot| server.gateway.routing.owns(*slot));
         match *self {
             SlotSelection::Range(first, last) => {
@@ -151,10 +152,11 @@ impl SlotSelection {
             SlotSelection::Order { by, limit, ascending } => {
                 let mut slots: Vec<_> = all.collect();
                 let sample_size = sample_size_per_slot(slots.len());
+                let value = |slot: &Slot| by.value(server, keys, *slot, sample_size);
                 if ascending {
-                    slots.sort_by_cached_key(|slot| by.value(server, *slot, sample_size));
+                    slots.sort_by_cached_key(value);
                 } else {
-                    slots.sort_by_cached_key(|slot| Reverse(by.value(server, *slot, sample_size)));
+                    slots.sort_by_cached_key(|slot| Reverse(value(slot)));
                 }
                 slots.truncate(limit);
                 slots
@@ -174,8 +176,8 @@ fn sample_size_per_slot(slots: usize) -> usize {
 
 fn slot_stats(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     require_cluster(cx)?;
-    let available = Metric::available(cx.server);
-    let slots = SlotSelection::parse(&args, available)?.slots(cx.server);
+    let (available, keys) = (Metric::available(cx.server), cx.server.shard.keys()?);
+    let slots = SlotSelection::parse(&args, available)?.slots(cx.server, &keys);
     let sample_size = sample_size_per_slot(slots.len());
     reply.array(slots.len());
     for slot in slots {
@@ -184,7 +186,7 @@ fn slot_stats(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Re
         reply.map(available.len());
         for metric in available {
             reply.bulk(metric.name().as_bytes());
-            reply.integer(metric.value(cx.server, slot, sample_size) as i64);
+            reply.integer(metric.value(cx.server, &keys, slot, sample_size) as i64);
         }
     }
     Ok(Outcome::Done)
