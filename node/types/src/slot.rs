@@ -94,8 +94,15 @@ fn crc16(bytes: &[u8]) -> u16 {
 #[inline]
 fn hash_tag(key: &[u8]) -> &[u8] {
     if (8..=SHORT_KEY_BYTES).contains(&key.len()) {
-        let words = key.as_chunks().0.iter().chain(key.last_chunk());
-        if !words.fold(false, |found, word| found | has_open_brace(*word)) {
+        // The last word may overlap the one before it.
+        let mut rest = key;
+        while let Some((word, after @ [_, ..])) = rest.split_first_chunk() {
+            if has_open_brace(*word) {
+                return find_hash_tag(key);
+            }
+            rest = after;
+        }
+        if key.last_chunk().is_some_and(|word| !has_open_brace(*word)) {
             return key;
         }
     }
