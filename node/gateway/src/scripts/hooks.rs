@@ -244,8 +244,10 @@ impl ScriptHooks for NodeScriptHooks {
         let (gateway, session) = (Rc::clone(&script.gateway), Rc::clone(&script.session));
         drop(guard);
         let Some(entry) = gateway.registry.find(&args) else {
-            let (error, _) = gateway.registry.lookup_error(&args);
-            let is_arity = error.as_str().contains("wrong number of arguments");
+            let is_arity = match args.len() {
+                1 => gateway.registry.table().find(&args[0]).is_some(),
+                _ => gateway.registry.catalog().find(&args).is_some(),
+            };
             return Err(if is_arity {
                 rejections::WRONG_ARITY
             } else {

@@ -18,9 +18,6 @@ use crate::disk::{Disk, DiskFile, OpenMode, parent};
 /// Bytes of a segment's header.
 pub(super) const HEADER_BYTES: usize = 52;
 
-/// The error for a header with another format version.
-const OTHER_VERSION_ERROR: &str = "its format belongs to another version of this program";
-
 const MAGIC: [u8; 8] = *b"QUORLOG\n";
 /// Development builds, which numbered their formats independently, used this instead.
 const DEVELOPMENT_MAGIC: [u8; 8] = *b"QUORAOF\n";
@@ -160,8 +157,9 @@ impl Segment {
             return Err(LogError::DevelopmentBuild { path: self.path().to_owned() });
         }
         let header = Header::decode(&bytes);
-        if header == Err(OTHER_VERSION_ERROR) {
-            return Err(LogError::invalid_segment(self.path(), OTHER_VERSION_ERROR));
+        if header.is_ok() && bytes[8..12] != VERSION.to_le_bytes() {
+            let reason = "its format belongs to another version of this program";
+            return Err(LogError::invalid_segment(self.path(), reason));
         }
         Ok(header.and_then(|header| {
             let matches_name = (header.first, header.sequence) == (self.first, self.sequence);
@@ -236,9 +234,6 @@ impl Header {
         }
         if read_u32(48) != crc32c::crc32c(&bytes[..48]) {
             return Err("the checksum of its header does not match");
-        }
-        if read_u32(8) != VERSION {
-            return Err(OTHER_VERSION_ERROR);
         }
         let previous = (read_u64(28) != NO_PREVIOUS).then(|| (read_u64(28), read_u64(36)));
         let (fsync_disabled, recycled) =
