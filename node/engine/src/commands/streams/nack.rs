@@ -96,7 +96,7 @@ impl Request {
                     let count = parser.integer_in(0.., INVALID_RETRYCOUNT)?;
                     deliveries = DeliveryCountUpdate::Exactly(count);
                 }
-                b"ids" if ids.is_none() && parser.has_more() => {
+                b"ids" if parser.has_more() => {
                     let count = options::bounded(parser.value()?, 1..=i32::MAX, INVALID_NUMIDS)?;
                     ids = Some(parser.values(count as usize).map_err(|_| COUNT_MISMATCH)?);
                 }
