@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::Path;
 
-use quoris_tests::client::{RespConnection, text};
+use quoris_tests::client::{RespConnection, query_text, text};
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::{ProcessOutput, cli, run};
 
@@ -102,4 +102,14 @@ fn snapshot_is_imported_without_its_engine_version() {
     fs::copy(format!("{FIXTURES}/{SNAPSHOT}"), node.data_dir().join("dump.rdb")).unwrap();
     node.restart();
     assert_has_data(&node);
+}
+
+#[test]
+fn node_is_refused_before_it_is_recorded() {
+    let node = Node::start(&[]);
+    let (id, unversioned_key) = ("f".repeat(40), "B".repeat(42) + "A=");
+    let invite = format!("CLUSTER INVITE {id} 127.0.0.1 1 2 KEY {unversioned_key}");
+    let reply = query_text(node.address(), &invite);
+    assert!(reply.contains("development build"), "{reply}");
+    assert!(!query_text(node.address(), "CLUSTER NODES").contains(&id));
 }

@@ -324,14 +324,14 @@ pub async fn inspect_node(address: &Endpoint, connector: &Connector) -> CliResul
         .map_err(|_| CliError::aborted(format!("{address} returned an invalid node ID: {id:?}")))?;
     let view = node.view().await?;
     let info = parse_info(&node.call(&["CLUSTER", "INFO"]).await?);
-    if !info.contains_key("cluster_plan_format") {
+    let join_state = JoinState::from_info(&info);
+    let server_info =
+        parse_info(&node.call(&["INFO", "cluster", "keyspace", "memory", "persistence"]).await?);
+    if !server_info.contains_key("quoris_plan_format") {
         return Err(CliError::aborted(format!(
-            "{address} runs a development build or another server, which cannot share a cluster \
-             with this release; copy its data to a new cluster with `cluster-cli import`"
+            "{address} is not a Quoris node; see `cluster-cli import`"
         )));
     }
-    let join_state = JoinState::from_info(&info);
-    let server_info = parse_info(&node.call(&["INFO", "keyspace", "memory", "persistence"]).await?);
     if join_state != JoinState::Joined && server_info.get("loading").is_some_and(|it| it == "1") {
         return Err(CliError::unreachable(format!(
             "{address} is loading its data, so it is not known whether it is empty; try again"

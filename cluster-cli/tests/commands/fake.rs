@@ -175,12 +175,10 @@ impl State {
         Some(match command {
             ["PING"] => "+PONG\r\n".into(),
             ["CLUSTER", "MYID"] => bulk(&id.to_string()),
-            ["CLUSTER", "INFO"]
-                if self.behaviors.get(&id) == Some(&PlanBehavior::DevelopmentBuild) =>
-            {
-                bulk("cluster_current_epoch:1\r\n")
+            ["INFO", ..] if self.behaviors.get(&id) == Some(&PlanBehavior::DevelopmentBuild) => {
+                bulk("cluster_enabled:1\r\nquoris_cluster_id:\r\n")
             }
-            ["CLUSTER", "INFO"] => bulk("cluster_current_epoch:1\r\ncluster_plan_format:1\r\n"),
+            ["CLUSTER", "INFO"] => bulk("cluster_current_epoch:1\r\n"),
             ["CLUSTER", "DEPARTURES"] => "*0\r\n".into(),
             ["CLUSTER", "SUCCESSOR", ..] => "+OK\r\n".into(),
             ["CLUSTER", "SHARDS"] => self.shards_reply(id),
@@ -241,7 +239,7 @@ impl State {
             }
             ["CONFIG", "GET", name] => format!("*2\r\n{}{}", bulk(name), bulk("")),
             ["INFO", ..] => bulk(&format!(
-                "cluster_enabled:1\r\nused_memory:1048576\r\nquoris_role:follower\r\nquoris_draining:{}\r\n",
+                "cluster_enabled:1\r\nquoris_plan_format:1\r\nused_memory:1048576\r\nquoris_role:follower\r\nquoris_draining:{}\r\n",
                 u8::from(self.drained == Some(id))
             )),
             _ => "-ERR unknown command\r\n".into(),

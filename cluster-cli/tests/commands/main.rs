@@ -61,6 +61,13 @@ async fn development_build_is_refused_before_any_node_changes() {
     let output = nodes.create(&[]).await;
     assert!(output_text(&output).contains("development build"), "{}", output_text(&output));
     assert_eq!((output.status.code(), nodes.formed_count()), (Some(4), 0));
+
+    let (new, old, dir) = (nodes.address(0), nodes.address(2), tempfile::tempdir().unwrap());
+    let backup = ["backup", dir.path().to_str().unwrap(), &old];
+    for arguments in [&["add-node", &new, "-n", &old, "--yes"][..], &backup] {
+        let text = output_text(&cluster_cli(arguments).await);
+        assert!(text.contains("development build"), "{text}");
+    }
 }
 
 #[tokio::test]

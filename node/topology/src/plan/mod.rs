@@ -101,7 +101,7 @@ impl fmt::Debug for Secret {
 }
 
 impl Plan {
-    /// The version of the JSON form, which `CLUSTER INFO` reports as `cluster_plan_format`.
+    /// The version of the JSON form, which `INFO cluster` reports as `quoris_plan_format`.
     pub const FORMAT: u32 = 1;
 
     /// Reads the JSON form and validates it.

@@ -16,6 +16,9 @@ use rand_chacha::rand_core::SeedableRng as _;
 
 use super::{Plan, PlanError, Secret};
 
+/// Public keys begin with the version of their format.
+const PUBLIC_KEY_PREFIX: &str = "v1:";
+
 /// The private key with which a node decrypts its plan.
 pub struct PlanKey(SecretKey);
 
@@ -27,7 +30,11 @@ impl PlanKey {
 
     /// Returns the Base64-encoded public key, for [`Plan::seal_for`].
     pub fn public_key(&self) -> String {
-        BASE64_STANDARD.encode(self.0.public_key().as_bytes())
+        String::from(PUBLIC_KEY_PREFIX) + &BASE64_STANDARD.encode(self.0.public_key().as_bytes())
+    }
+
+    pub fn is_public_key(text: &str) -> bool {
+        parse_public_key(text).is_some()
     }
 
     /// Decodes a plan that is either sealed for this key or plain JSON.
@@ -72,9 +79,12 @@ impl Secret {
     }
 }
 
+fn parse_public_key(text: &str) -> Option<PublicKey> {
+    PublicKey::from_slice(&BASE64_STANDARD.decode(text.strip_prefix(PUBLIC_KEY_PREFIX)?).ok()?).ok()
+}
+
 fn seal(text: &str, public_key: &str, random: [u8; 32]) -> Option<String> {
-    let key = BASE64_STANDARD.decode(public_key).ok()?;
-    let key = PublicKey::from_slice(&key).ok()?;
+    let key = parse_public_key(public_key)?;
     let sealed = key.seal(&mut ChaCha20Rng::from_seed(random), text.as_bytes());
     Some(BASE64_STANDARD.encode(sealed.ok()?))
 }

@@ -17,7 +17,7 @@ use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::{Outcome, host_and_port};
 use quoris_interop::Target;
 use quoris_resp::{Reply, Writer};
-use quoris_topology::{Address, Departure, NodeId, Plan, ShardId};
+use quoris_topology::{Address, Departure, NodeId, Plan, PlanKey, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::form::join;
@@ -37,6 +37,10 @@ const STILL_A_MEMBER: CommandError = CommandError::fixed(
 const REMOVAL_INCOMPLETE: CommandError = CommandError::fixed(
     "TRYAGAIN the cluster has not finished removing this node, or is not responding; if the \
      cluster secret was rotated, stop this node and empty its data directory",
+);
+const INVALID_KEY: CommandError = CommandError::fixed(
+    "ERR Invalid key: expected the reply of CLUSTER PLANKEY. A development build cannot join; \
+     copy its data with cluster-cli import",
 );
 const NOT_EMPTY: CommandError =
     CommandError::fixed("ERR this node holds keys, but only an empty node can join: use FLUSHALL");
@@ -199,6 +203,9 @@ struct InviteRequest {
 fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
     let InviteRequest { id, address, shard_choice, key } = parse_invite(&args, cx.server)?;
+    if key.as_deref().is_some_and(|key| !PlanKey::is_public_key(key)) {
+        return Err(INVALID_KEY);
+    }
     cx.defer(async move |cx| {
         let local_ip = cx.session.endpoint.local.ip().to_canonical().to_string();
         let seed = cx.server.identity.hash_seed;
@@ -207,11 +214,7 @@ fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
             cluster.invite((id, address), placement, local_ip, seed).await.map_err(failure)?;
         let text = match key {
             None => plan.to_json(),
-            Some(key) => {
-                let sealed = plan.seal_for(&key, cx.server.entropy.next_key());
-                sealed
-                    .ok_or_else(|| failure("Invalid key: expected the reply of CLUSTER PLANKEY"))?
-            }
+            Some(key) => plan.seal_for(&key, cx.server.entropy.next_key()).ok_or(INVALID_KEY)?,
         };
         cx.reply(|reply| reply.bulk(text.as_bytes()))
     })

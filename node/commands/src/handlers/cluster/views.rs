@@ -177,7 +177,6 @@ fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
         ("cluster_replicas_matching", comparison.matching.len().to_string()),
         ("cluster_replicas_diverged", cluster.view.format_node_ids(&comparison.diverged)),
         ("cluster_replicas_undecided", cluster.view.format_node_ids(&comparison.undecided)),
-        ("cluster_plan_format", quoris_topology::Plan::FORMAT.to_string()),
         ("cluster_join_state", cluster.membership.join_state().as_str().to_owned()),
         ("cluster_node_released", u8::from(cluster.membership.can_reset()).to_string()),
     ];

@@ -16,6 +16,7 @@ fields! { FIELDS:
     "cluster_enabled" => |cx| cx.is_cluster(),
     "quoris_cluster_id" => |cx| cx.server.identity.cluster_id.clone(),
     "quoris_shard_id" => |cx| cx.server.identity.shard_id.clone(),
+    "quoris_plan_format" => |_| u64::from(quoris_topology::Plan::FORMAT),
 }
 
 fn write_databases(cx: &InfoContext<'_>, out: &mut InfoWriter) {
