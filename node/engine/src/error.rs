@@ -85,23 +85,18 @@ errors! {
     NOT_INT32 = "ERR value is out of range, value must between -2147483648 and 2147483647";
     /// An argument is not an integer of the range that the command accepts.
     OUT_OF_RANGE = "ERR value is out of range";
-    /// An argument has to be positive.
     MUST_BE_POSITIVE = "ERR value is out of range, must be positive";
     /// An argument or a stored value is not a double.
     NOT_FLOAT = "ERR value is not a valid float";
     /// The command needs an existing key.
     NO_SUCH_KEY = "ERR no such key";
-    /// An index beyond the list.
     INDEX_OUT_OF_RANGE = "ERR index out of range";
-    /// An integer increment would overflow 64 bits.
     OVERFLOW = "ERR increment or decrement would overflow";
-    /// A float increment would produce NaN or infinity.
     NAN_OR_INFINITY = "ERR increment would produce NaN or Infinity";
     /// A string would grow beyond `proto-max-bulk-len`.
     STRING_TOO_LONG = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
     /// A negative offset where none is allowed.
     OFFSET_OUT_OF_RANGE = "ERR offset is out of range";
-    /// The source and destination keys are identical.
     SAME_OBJECT = "ERR source and destination objects are the same";
     /// A database number that does not exist.
     DB_OUT_OF_RANGE = "ERR DB index is out of range";
@@ -116,13 +111,10 @@ errors! {
     OUT_OF_MEMORY = "OOM command not allowed when used memory > 'maxmemory'.";
     /// The reply to a read does not fit in the available memory.
     REPLY_TOO_LARGE = "OOM the reply exceeds the memory available to this node";
-    /// The slot is being migrated to another shard.
     SLOT_MIGRATING = "TRYAGAIN The slot is moving to another shard";
-    /// The colocation rule of a key is being added or removed.
     RULE_CHANGING = "TRYAGAIN The colocation rule of a key is being changed";
     /// `MOVE`, `COPY` or `SWAPDB` in a cluster with several shards.
     CROSS_RULE = "CROSSSLOT The databases have different colocation rules";
     INVALID_SLOT = "ERR Invalid or out of range slot";
-    /// A scan cursor that is not a number.
     INVALID_CURSOR = "ERR invalid cursor";
 }

@@ -21,7 +21,6 @@ pub const DEPTH_MAX: usize = 64;
 /// The longest line that is not a bulk: a status, an error, a big number.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// One reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     /// `+`: a status such as `OK`.
@@ -57,7 +56,6 @@ pub enum Reply {
 /// A malformed reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
-    /// A reply cannot begin with this byte.
     #[error("a reply cannot begin with '{}'", .0.escape_ascii())]
     UnknownType(u8),
     /// A length or value does not follow the format that its type byte announces.
@@ -82,7 +80,6 @@ impl Reply {
         Ok(Some((reply, length)))
     }
 
-    /// The text of an error reply.
     pub fn as_error(&self) -> Option<&str> {
         match self {
             Reply::Error(text) => Some(text),
@@ -104,7 +101,6 @@ impl Reply {
         core::str::from_utf8(self.as_bytes()?).ok()
     }
 
-    /// The value of an integer.
     pub fn as_integer(&self) -> Option<i64> {
         match self {
             Reply::Integer(value) => Some(*value),

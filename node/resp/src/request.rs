@@ -104,26 +104,18 @@ impl ProtocolError {
     }
 }
 
-/// The result of parsing the head of the buffer with [`RequestParser::next`].
+/// The result of parsing the head of the buffer with [`RequestParser::next`]. `consumed` is the
+/// length of the request in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed {
     /// A multibulk request: its spans lie in the buffer that was passed in, which it occupies up to
     /// `consumed` bytes from where parsing began.
-    Command {
-        /// Length of the request in bytes.
-        consumed: usize,
-    },
+    Command { consumed: usize },
     /// An inline request: unquoting changed the bytes, so its spans lie in the `inline_args`
     /// vector.
-    Inline {
-        /// Length of the request in bytes.
-        consumed: usize,
-    },
+    Inline { consumed: usize },
     /// An empty request (`*0`, a blank line), which gets no reply.
-    Empty {
-        /// Length of the request in bytes.
-        consumed: usize,
-    },
+    Empty { consumed: usize },
     /// The request is incomplete. Call again with the same start and more bytes.
     Incomplete,
 }

@@ -109,7 +109,6 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The protocol version in force.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
@@ -171,7 +170,6 @@ impl<'a> Writer<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// An integer reply.
     #[inline]
     pub fn integer(&mut self, value: i64) {
         self.write_header(b':', value);
@@ -183,7 +181,6 @@ impl<'a> Writer<'a> {
         self.integer(value as i64);
     }
 
-    /// A bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         if !self.reserve(bytes.len() + 16) {

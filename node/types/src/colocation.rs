@@ -21,7 +21,6 @@ use crate::slot::Slot;
 
 /// The limit on the number of rules, which are searched linearly for every key.
 pub const RULES_MAX: usize = 64;
-/// The limit on the length of a prefix, in bytes.
 pub const PREFIX_BYTES_MAX: usize = 128;
 
 /// The error for a malformed prefix, scope or record.

@@ -8,7 +8,6 @@ use crate::slot_range::SlotRange;
 
 const WORD_BITS: usize = 64;
 
-/// A set of slots.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotSet {
     words: Box<[u64; SLOT_COUNT / WORD_BITS]>,
@@ -32,12 +31,10 @@ impl SlotSet {
         is_new
     }
 
-    /// Adds the slots of another set.
     pub fn insert_all(&mut self, other_set: &SlotSet) {
         self.words.iter_mut().zip(&*other_set.words).for_each(|(word, other)| *word |= other);
     }
 
-    /// Removes the slots of another set.
     pub fn remove_all(&mut self, other_set: &SlotSet) {
         self.words.iter_mut().zip(&*other_set.words).for_each(|(word, other)| *word &= !other);
     }

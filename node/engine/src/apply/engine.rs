@@ -84,7 +84,6 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Creates an empty engine.
     pub fn new(settings: Settings, seeds: Seeds) -> Self {
         Engine {
             keyspace: Keyspace::new(settings.databases, KeyHasher::new(seeds.hash)),

@@ -55,7 +55,6 @@ pub struct EvictionPolicy {
     pub order: EvictionOrder,
     /// Restricts eviction to keys with a TTL (the `volatile-*` policies).
     pub volatile_only: bool,
-    /// Number of keys sampled per evicted key.
     pub samples_per_victim: usize,
 }
 

@@ -24,12 +24,10 @@ use crate::work::WorkBudget;
 
 /// How often sending a large value may start before it is held back.
 const STARTS_MAX: u32 = 3;
-/// Number of empty slots skipped per work unit.
 const EMPTY_SLOTS_PER_UNIT: u16 = 16;
 /// A held-back value is retried after it has been unmodified for this long.
 const QUIET_MS: u64 = 1000;
 
-/// Progress of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExportProgress {
     /// Keys sent so far. A key that was resent counts each time.

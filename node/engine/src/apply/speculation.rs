@@ -49,7 +49,6 @@ use crate::error::{DB_OUT_OF_RANGE, Result};
 use crate::rng::Rng;
 use crate::settings::Settings;
 
-/// Bits of the filter of written keys.
 const FILTER_BITS: usize = 1 << 16;
 
 /// The keys that an entry may have changed, in any database. It has false positives, but no false

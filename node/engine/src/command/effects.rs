@@ -67,7 +67,6 @@ pub enum Effect {
     Touched { db: u16, key: Vec<u8> },
     /// Clients blocked on a key can be answered, although its value did not change.
     Ready { db: u16, key: Vec<u8> },
-    /// A keyspace notification.
     Notify {
         class: EventClass,
         /// Event name (`hset`, `del`, …).

@@ -30,7 +30,6 @@ use super::min_tree::MinTree;
 use super::table::SlotTable;
 use crate::work::WorkBudget;
 
-/// Number of expiry hints checked per work unit.
 const HINTS_PER_WORK_UNIT: usize = 32;
 
 /// Every this many bytes of a key count as one more result, which bounds the result size.

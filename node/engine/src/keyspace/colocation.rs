@@ -23,7 +23,6 @@ use crate::work::WorkBudget;
 
 const RELOCATING: CommandError = CommandError::fixed("ERR keys are still being relocated");
 
-/// Empty tables that are skipped per unit of work.
 const EMPTY_TABLES_PER_UNIT: u16 = 16;
 
 /// The colocation rules of a shard, and the progress of its relocation.

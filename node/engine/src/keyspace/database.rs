@@ -85,7 +85,6 @@ impl Database {
         self.key_count - unserved.staged.iter().map(|table| self.table_len(table)).sum::<usize>()
     }
 
-    /// Returns the number of keys, including staged ones.
     pub(crate) fn len_with_staged(&self) -> usize {
         self.key_count
     }
@@ -127,7 +126,6 @@ impl Database {
         tables.map(|table| self.table_len(table)).sum()
     }
 
-    /// Returns the number of keys in a slot, including staged ones.
     pub(crate) fn slot_len_with_staged(&self, slot: Slot) -> usize {
         self.tables_of_slot(slot).map(|table| self.table_len(table)).sum()
     }

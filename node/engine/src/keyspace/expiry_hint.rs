@@ -15,7 +15,6 @@
 //! expiration is distant. No wraparound may go unnoticed either. [`ExpiryWindow`] handles this by
 //! covering the whole time since all hints were last checked.
 
-/// Number of bits that count ticks.
 const TICK_BITS: u32 = 14;
 const TICK_MASK: u64 = (1 << TICK_BITS) - 1;
 const EXPIRES_FLAG: u16 = 1 << 15;

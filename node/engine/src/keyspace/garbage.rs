@@ -47,7 +47,6 @@ impl Garbage {
     }
 }
 
-/// Returns whether a value is slow to free.
 #[inline]
 fn is_slow_to_free(value: ValueRef<'_>) -> bool {
     let allocations = match value {

@@ -41,7 +41,6 @@ impl MinTree {
         self.levels.first().and_then(|times| times.get(index)).copied().unwrap_or(u64::MAX)
     }
 
-    /// Returns the minimum of all times.
     pub(super) fn min(&self) -> u64 {
         self.levels.last().map_or(u64::MAX, |top| min_time(top))
     }

@@ -199,7 +199,6 @@ impl Keyspace {
         self.databases[db as usize].insert(key, entry, &self.hasher)
     }
 
-    /// Removes an entry and returns it.
     pub fn remove(&mut self, db: u16, key: &Key<'_>) -> Option<Entry> {
         self.databases[db as usize].remove(key, &self.hasher)
     }

@@ -14,7 +14,6 @@ use crate::rng::Rng;
 
 /// If fewer than one key in this many has a TTL, sampling skips slots without TTLs.
 const SPARSE_TTL_RATIO: usize = 4;
-/// Number of slots or entries skipped per work unit.
 const SKIPS_PER_WORK_UNIT: usize = 16;
 /// The search for keys with a TTL ends after this many work units, even if it has found none.
 const SAMPLE_WORK_MAX: usize = 4096;

@@ -42,7 +42,6 @@ pub(super) fn position(hash: u64) -> u64 {
     (hash >> 9) & ((1 << POSITION_BITS) - 1)
 }
 
-/// The hash table of one slot.
 #[derive(Debug)]
 pub(super) enum SlotTable {
     One(HashTable<Entry>),
@@ -91,7 +90,6 @@ impl SlotTable {
         }
     }
 
-    /// The table that holds a hash.
     #[inline]
     pub(super) fn part_for_hash(&self, hash: u64) -> &HashTable<Entry> {
         match self {
@@ -193,7 +191,6 @@ impl SlotTable {
         Some(entry)
     }
 
-    /// Returns the part with this index, if it exists.
     pub(super) fn part_by_index(&mut self, index: usize) -> Option<&mut HashTable<Entry>> {
         match self {
             SlotTable::One(table) => (index == 0).then_some(table),

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use crate::keyspace::boxed::Boxed;
 use crate::types::{Hash, List, Set, SortedSet, prefetch_whole};
 
-/// An owned value.
 #[derive(Debug)]
 pub enum Value {
     String(StringValue),
@@ -18,7 +17,6 @@ pub enum Value {
     Boxed(Box<Boxed>),
 }
 
-/// An owned string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StringValue {
     /// An integer in canonical decimal form, kept as eight bytes.
@@ -45,7 +43,6 @@ impl<'a> StringRef<'a> {
     }
 }
 
-/// A borrowed value.
 #[derive(Clone, Copy, Debug)]
 pub enum ValueRef<'a> {
     String(StringRef<'a>),

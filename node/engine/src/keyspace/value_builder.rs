@@ -46,7 +46,6 @@ impl ValueBuilder {
         }
     }
 
-    /// Creates an empty list with this encoding.
     pub fn new_list(&self, encoding: Encoding) -> List {
         let mut list = List::default();
         if encoding == Encoding::Quicklist {
@@ -65,7 +64,6 @@ impl ValueBuilder {
         list.push(End::Back, text);
     }
 
-    /// Creates an empty set with this encoding.
     pub fn new_set(&self, encoding: Encoding) -> Set {
         let mut set = Set::default();
         set.convert_to(encoding, &self.set_limits);
@@ -88,7 +86,6 @@ impl ValueBuilder {
         set.append_unchecked(member, &self.set_limits)
     }
 
-    /// Creates an empty hash with this encoding.
     pub fn new_hash(&self, encoding: Encoding) -> Hash {
         let mut hash = Hash::default();
         match encoding {

@@ -23,7 +23,6 @@ use super::segments::Segments;
 use super::size::with_allocation_slack;
 use crate::types::prefetch;
 
-/// Records per chunk.
 const CHUNK_RECORDS: usize = 32;
 /// Size of a chunk's header of end offsets.
 const HEADER_BYTES: usize = 2 * CHUNK_RECORDS;
@@ -185,7 +184,6 @@ impl Records {
         prefetch(bytes.as_ptr().wrapping_add(estimate));
     }
 
-    /// All records in order.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.len).map(|index| self.get(index))
     }
@@ -282,7 +280,6 @@ struct Chunk {
     bytes: Vec<u8>,
 }
 
-/// Where a record is.
 enum RecordLocation {
     /// In the chunk.
     Inline(Range<usize>),

@@ -56,7 +56,6 @@ impl<T: Clone> Segments<T> {
         }
     }
 
-    /// Appends an item.
     pub fn push(&mut self, item: T) {
         let len = self.tail.len();
         if len == SEGMENT_LEN {
@@ -107,7 +106,6 @@ impl<T: Clone> Segments<T> {
         prefetch(items.wrapping_add(index % SEGMENT_LEN));
     }
 
-    /// All items in order.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.full.iter().flat_map(|segment| segment.iter()).chain(&self.tail)
     }

@@ -181,7 +181,6 @@ impl Engine {
         );
     }
 
-    /// Whether a snapshot is being written.
     pub fn is_writing_snapshot(&self) -> bool {
         let writer = self.snapshot_writer.as_ref();
         writer.is_some_and(|writer| matches!(writer.sink, RecordSink::Snapshot { .. }))
@@ -487,7 +486,6 @@ impl SnapshotWriter {
         visited
     }
 
-    /// Continues writing the current large entry.
     fn continue_large_entry(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) {
         let Some(current) = &mut self.current_large_entry else { return };
         let (mut databases, hasher) = keyspace.unsaved_databases();
@@ -567,7 +565,6 @@ impl RecordSink {
         }
     }
 
-    /// Ends the current record.
     fn end_record(&mut self, out: &[u8]) {
         if let Self::Digest(accumulator) = self {
             accumulator.end_record(out);

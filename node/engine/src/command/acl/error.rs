@@ -3,7 +3,6 @@
 /// Why an ACL rule was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AclParseError {
-    /// There is no such command or category.
     #[error("Unknown command or category name in ACL")]
     UnknownName,
     #[error("Syntax error")]
@@ -20,10 +19,8 @@ pub enum AclParseError {
          does not have any effect. Try 'resetchannels' to start with an empty list of channels"
     )]
     PatternAfterAllChannels,
-    /// The password to remove does not exist.
     #[error("The password you are trying to remove from the user does not exist")]
     NoSuchPassword,
-    /// The password hash is malformed.
     #[error(
         "The password hash must be exactly 64 characters and contain only lowercase \
          hexadecimal characters"

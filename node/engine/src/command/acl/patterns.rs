@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 use crate::command::spec::KeyAccess;
 use quoris_resp::glob::{self, Case};
 
-/// A glob pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pattern {
     pub(super) text: Vec<u8>,
@@ -122,7 +121,6 @@ impl KeyPattern {
     }
 }
 
-/// How rules are formatted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleFormat {
     /// As Redis displays them.

@@ -38,7 +38,6 @@ impl Permissions {
         core::iter::once(&self.root).chain(&self.additional)
     }
 
-    /// Whether nothing is denied.
     pub fn is_unrestricted(&self) -> bool {
         self.selectors().any(Selector::is_unrestricted)
     }

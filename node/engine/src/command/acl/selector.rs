@@ -46,7 +46,6 @@ impl Selector {
         Selector { all_channels, ..Selector::default() }
     }
 
-    /// Whether nothing is denied.
     pub fn is_unrestricted(&self) -> bool {
         self.all_commands && self.all_keys && self.all_channels
     }
@@ -229,7 +228,6 @@ impl Selector {
         self.keys.iter().any(|rule| rule.access.includes(access) && rule.pattern.matches(key))
     }
 
-    /// Whether all keys may be read.
     pub(super) fn reads_all_keys(&self) -> bool {
         let is_all = |rule: &KeyPattern| rule.access.reads && rule.pattern.text == b"*";
         self.all_keys || self.keys.iter().any(is_all)

@@ -97,18 +97,12 @@ expiring!(
 
 impl<'e> ReadCx<'e> {
     /// Returns the unexpired fields of the hash at `key`.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn fields(&self, key: &Key<'_>) -> Result<Option<Fields<'e>>> {
         Ok(self.get::<Hash>(key)?.map(|hash| hash.at(self.expiry_cutoff_ms())))
     }
 
     /// Returns the unexpired members of the set at `key`.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn members(&self, key: &Key<'_>) -> Result<Option<Members<'e>>> {
         Ok(self.get::<Set>(key)?.map(|set| set.at(self.expiry_cutoff_ms())))
@@ -117,17 +111,11 @@ impl<'e> ReadCx<'e> {
 
 impl WriteCx<'_> {
     /// Returns the unexpired members of the set at `key`.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn members(&self, key: &Key<'_>) -> Result<Option<Members<'_>>> {
         Ok(self.get::<Set>(key)?.map(|set| set.at(self.now_ms())))
     }
 
     /// Returns the hash at `key` for modification; see [`WriteCx::get_mut_for_elements`].
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn hash_mut<'a>(
         &mut self,
@@ -138,9 +126,6 @@ impl WriteCx<'_> {
     }
 
     /// Like [`WriteCx::hash_mut`], but creates an empty hash if the key is missing.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn hash_or_new<'a>(
         &mut self,
@@ -152,9 +137,6 @@ impl WriteCx<'_> {
 
     /// Returns the hash or set at `key` for modification. Those of `elements` that have expired are
     /// removed first, and the key is deleted if that empties it.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn get_mut_for_elements<'a, T: HasElementTtls>(
         &mut self,
@@ -178,9 +160,6 @@ impl WriteCx<'_> {
 
     /// Like [`WriteCx::get_mut_for_elements`], but creates an empty collection if the key is
     /// missing.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn get_or_new_for_elements<'a, T: HasElementTtls>(
         &mut self,

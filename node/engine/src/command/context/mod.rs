@@ -16,6 +16,8 @@
 //! | Base of a relative TTL | [`WriteCx::entry_time_ms`] | [`ReadCx::ttl_base_ms`] |
 //! | Idle times | [`WriteCx::entry_time_ms`] | [`ReadCx::now_ms`] |
 
+#![allow(clippy::missing_errors_doc, reason = "documented on the types")]
+
 mod fields;
 mod read;
 mod script;

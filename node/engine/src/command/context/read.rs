@@ -11,6 +11,8 @@ use crate::rng::Rng;
 use crate::settings::Settings;
 
 /// The view of the engine available to a read-only handler.
+///
+/// A lookup of a particular type fails with `WRONGTYPE` if the key holds another.
 pub struct ReadCx<'e> {
     pub(crate) keyspace: &'e Keyspace,
     pub(crate) settings: &'e Settings,
@@ -152,9 +154,6 @@ impl<'e> ReadCx<'e> {
     }
 
     /// Returns the string at `key`.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn string(&self, key: &Key<'_>) -> Result<Option<StringRef<'e>>> {
         match self.value(key) {
@@ -165,9 +164,6 @@ impl<'e> ReadCx<'e> {
     }
 
     /// Returns the collection at `key`.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn get<T: Collection>(&self, key: &Key<'_>) -> Result<Option<&'e T>> {
         match self.value(key) {

@@ -20,6 +20,8 @@ use crate::settings::Settings;
 use crate::types::LazyFreeable;
 
 /// The view of the engine available to a write handler.
+///
+/// A lookup of a particular type fails with `WRONGTYPE` if the key holds another.
 pub struct WriteCx<'e> {
     pub(crate) keyspace: &'e mut Keyspace,
     pub(crate) settings: &'e mut Settings,
@@ -144,9 +146,6 @@ impl WriteCx<'_> {
     }
 
     /// Returns the string at `key`.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn string(&self, key: &Key<'_>) -> Result<Option<StringRef<'_>>> {
         match self.value(key) {
             None => Ok(None),
@@ -156,9 +155,6 @@ impl WriteCx<'_> {
     }
 
     /// Returns the collection at `key`.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn get<T: Collection>(&self, key: &Key<'_>) -> Result<Option<&T>> {
         match self.value(key) {
             None => Ok(None),
@@ -167,9 +163,6 @@ impl WriteCx<'_> {
     }
 
     /// Returns the collection at `key` for modification.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn get_mut<T: Collection>(&mut self, key: &Key<'_>) -> Result<Option<&mut T>> {
         self.delete_if_expired(key);
         let clock = self.clock();
@@ -180,9 +173,6 @@ impl WriteCx<'_> {
 
     /// Returns the collection at `key` for modification, creating an empty one if the key is
     /// missing.
-    ///
-    /// # Errors
-    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn get_or_new<T: Collection>(&mut self, key: &Key<'_>) -> Result<&mut T> {
         self.delete_if_expired(key);
         let (clock, interests, db) = (self.clock(), self.interests, self.db);
@@ -427,7 +417,6 @@ impl WriteCx<'_> {
         handler(self, args, reply)
     }
 
-    /// Adds to the count of evicted keys.
     pub fn count_evicted(&mut self, count: u64) {
         self.effects.evicted += count;
     }

@@ -34,7 +34,6 @@ pub(crate) struct Library {
     pub functions: Vec<Function>,
 }
 
-/// A function of a library.
 #[derive(Clone, Debug)]
 pub(crate) struct Function {
     pub name: String,

@@ -150,7 +150,6 @@ impl Functions {
         has_same_source && self.loads_awaiting_request.contains(name)
     }
 
-    /// Whether both hold the same libraries.
     pub(crate) fn has_same_libraries(&self, other: &Functions) -> bool {
         self.sources().eq(other.sources())
     }

@@ -58,7 +58,6 @@ pub(crate) struct ScriptCache {
     use_counter: Cell<u64>,
     /// Whether a `no-writes` script was ever added.
     may_have_no_writes_script: bool,
-    /// The total length of the sources.
     source_bytes: usize,
 }
 
@@ -158,7 +157,6 @@ impl ScriptCache {
         self.source_bytes + self.scripts.len() * (size_of::<CachedScript>() + size_of::<Script>())
     }
 
-    /// All scripts, in order.
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &CachedScript> {
         self.scripts.values()
     }

@@ -9,7 +9,6 @@ use crate::error::{
     TIMEOUT_NOT_INTEGER,
 };
 
-/// A command that is emulated for scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EmulatedCommand {
     Echo,

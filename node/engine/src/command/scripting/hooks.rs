@@ -33,10 +33,8 @@ pub trait ScriptHooks {
         false
     }
 
-    /// Called before a command runs.
     fn before_command(&self, args: &Args<'_>, db: u16);
 
-    /// Called after a command has run.
     fn after_command(&self, args: &Args<'_>, db: u16, result: &Result);
 
     /// Called when a command is rejected without running.
@@ -59,7 +57,6 @@ pub enum ReadOnlyReason {
     /// It declares `no-writes` or was called with a `_RO` command.
     #[default]
     Declared,
-    /// The node is not the leader.
     NotLeader,
     /// The leader has fewer followers than `min-replicas-to-write`.
     NoReplicas,

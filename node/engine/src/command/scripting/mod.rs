@@ -220,7 +220,6 @@ pub trait ScriptHost {
     fn reset(&mut self);
 }
 
-/// A function that a library has registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisteredFunction {
     /// Letters, digits and underscores.
@@ -253,7 +252,6 @@ pub trait ScriptContext {
     fn on_out_of_memory(&mut self);
 }
 
-/// The engine's scripting state.
 #[derive(Default)]
 pub(crate) struct Scripting {
     /// Replicated.
@@ -342,7 +340,6 @@ impl Scripting {
             || self.local_cache.borrow().may_have_no_writes_script()
     }
 
-    /// Empties the cache.
     pub(crate) fn flush_scripts(&mut self) {
         self.cache = ScriptCache::default();
         *self.local_cache.get_mut() = ScriptCache::default();

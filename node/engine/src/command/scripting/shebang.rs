@@ -23,7 +23,6 @@ impl ScriptFlags {
     pub const NO_CLUSTER: ScriptFlags = ScriptFlags(8);
     /// The script may access keys in several slots.
     pub const ALLOW_CROSS_SLOT_KEYS: ScriptFlags = ScriptFlags(16);
-    /// The script has no shebang line.
     pub const NO_SHEBANG: ScriptFlags = ScriptFlags(32);
 
     const NAMES: [(&'static str, ScriptFlags); 5] = [

@@ -11,9 +11,7 @@ pub enum ArgKind {
     /// A 64-bit integer.
     Integer,
     Double,
-    /// A Unix timestamp.
     UnixTime,
-    /// A glob pattern.
     Pattern,
     /// A keyword without a value.
     Token,
@@ -23,7 +21,6 @@ pub enum ArgKind {
     Block,
 }
 
-/// One argument of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct Arg {
     /// Its name in the documentation.
@@ -56,32 +53,26 @@ const fn arg(name: &'static str, kind: ArgKind) -> Arg {
     }
 }
 
-/// A key.
 pub const fn key(name: &'static str) -> Arg {
     arg(name, ArgKind::Key)
 }
 
-/// Any bytes.
 pub const fn string(name: &'static str) -> Arg {
     arg(name, ArgKind::String)
 }
 
-/// A 64-bit integer.
 pub const fn integer(name: &'static str) -> Arg {
     arg(name, ArgKind::Integer)
 }
 
-/// A double.
 pub const fn double(name: &'static str) -> Arg {
     arg(name, ArgKind::Double)
 }
 
-/// A point in time.
 pub const fn unix_time(name: &'static str) -> Arg {
     arg(name, ArgKind::UnixTime)
 }
 
-/// A glob pattern.
 pub const fn pattern(name: &'static str) -> Arg {
     arg(name, ArgKind::Pattern)
 }

@@ -7,9 +7,7 @@ macro_rules! bit_set {
         pub struct $name($repr);
 
         impl $name {
-            /// Every member.
             pub const ALL: $name = $name(0 $(| 1 << $bit)*);
-            /// The empty set.
             pub const NONE: $name = $name(0);
             $($(#[$item_doc])* pub const $item: $name = $name(1 << $bit);)*
 
@@ -31,7 +29,6 @@ macro_rules! bit_set {
                 NAMED_FLAGS.iter().filter(move |(item, _)| self.has(*item)).map(|(_, text)| *text)
             }
 
-            /// The member with this name.
             pub fn by_name(name: &str) -> Option<$name> {
                 const NAMED_FLAGS: &[($name, &str)] = &[$(($name::$item, $text)),*];
                 NAMED_FLAGS.iter().find(|(_, text)| text.eq_ignore_ascii_case(name)).map(|(item, _)| *item)
@@ -47,7 +44,6 @@ bit_set! {
     Flags: u32 {
         /// Rejected when `maxmemory` is reached.
         DENYOOM = 0 => "denyoom";
-        /// An administrative command.
         ADMIN = 1 => "admin";
         /// Publishes or subscribes.
         PUBSUB = 2 => "pubsub";

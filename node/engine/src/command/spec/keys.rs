@@ -34,7 +34,6 @@ impl KeyAccess {
     pub const CREATE: KeyAccess = KeyAccess(4 | 64);
     /// Overwritten, and the old value is returned.
     pub const EXCHANGE: KeyAccess = KeyAccess(2 | 16 | 32);
-    /// Removed.
     pub const REMOVE: KeyAccess = KeyAccess(8 | 128);
 
     /// Not a key, but routed by slot like one: a shard channel.
@@ -93,7 +92,6 @@ pub enum BeginSearch {
 /// arguments of other options are skipped, whatever they spell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeywordOption {
-    /// The option's keyword.
     pub keyword: &'static str,
     /// Index of the first argument that can be an option.
     pub from: usize,
@@ -164,12 +162,10 @@ pub enum FindKeys {
     },
 }
 
-/// One key specification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySpec {
     pub begin: BeginSearch,
     pub find: FindKeys,
-    /// The access flags for these keys.
     pub access: KeyAccess,
 }
 

@@ -236,7 +236,6 @@ impl Spec {
         self
     }
 
-    /// Documents a difference from Redis.
     #[must_use]
     pub const fn redis_difference(mut self, note: &'static str) -> Spec {
         self.redis_difference = note;

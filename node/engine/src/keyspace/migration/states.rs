@@ -13,7 +13,6 @@ use quoris_types::{SLOT_COUNT, Slot};
 use super::SlotSet;
 use crate::error::{CommandError, Result};
 
-/// The migration state of a slot on this shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SlotState {
     /// Commands may access the slot, provided that the shard owns it.
@@ -44,7 +43,6 @@ impl SlotState {
 /// One attempt of a migration job. An interrupted job restarts with a higher attempt number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MigrationAttempt {
-    /// The job ID.
     pub job: [u8; 20],
     pub number: u64,
 }
@@ -146,7 +144,6 @@ pub(crate) struct UnservedSlots {
     pub(crate) sealed: SlotSet,
 }
 
-/// The states of all slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotStates {
     /// For each slot, an index into `records`. Empty until the first migration.
@@ -179,7 +176,6 @@ impl SlotStates {
         self.unserved.as_ref().is_none_or(|unserved| !unserved.all.contains(slot))
     }
 
-    /// The slots that are in a state.
     pub fn slots_in_state(&self, state: SlotState) -> SlotSet {
         Slot::all().filter(|slot| self.state(*slot) == state).collect()
     }

@@ -8,7 +8,6 @@ use hashbrown::HashTable;
 use crate::keyspace::ValueBuilder;
 use crate::types::Element;
 
-/// Up to this many elements are compared linearly.
 const LINEAR_SEARCH_MAX: usize = 64;
 
 /// Remembers fingerprints of the elements seen so far.

@@ -28,7 +28,6 @@ pub(super) enum LengthForm {
 
 /// A decoded RDB string.
 pub(super) enum RdbString<'a> {
-    /// An integer-encoded string.
     Integer(i64),
     /// Its bytes, and the form of their length.
     Bytes(Cow<'a, [u8]>, LengthForm),
@@ -159,7 +158,6 @@ impl<'a> Input<'a> {
         count.min(self.rest.len() / 4)
     }
 
-    /// The bytes of a string.
     pub(crate) fn string(&mut self) -> Result<Cow<'a, [u8]>, RdbError> {
         self.rdb_string().map(RdbString::into_bytes)
     }

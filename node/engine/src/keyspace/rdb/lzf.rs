@@ -154,7 +154,6 @@ impl Compressor {
     }
 }
 
-/// Returns the length of the common prefix.
 fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
     let (words, _) = right.as_chunks::<8>();
     for (index, (a, b)) in left.as_chunks::<8>().0.iter().zip(words).enumerate() {

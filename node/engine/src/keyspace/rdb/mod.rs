@@ -174,22 +174,18 @@ pub enum RdbError {
     /// end.
     #[error("malformed collection without elements")]
     Empty,
-    /// An unknown value type.
     #[error("unknown value type {0}")]
     UnknownType(u8),
     /// A valid Redis or Valkey feature that Quoris does not implement. Names the feature.
     #[error("{0}, which is not supported")]
     Unsupported(&'static str),
-    /// A value of a module.
     #[error("a value of the module {0}, which is not supported")]
     Module(ModuleName),
-    /// An unknown RDB version.
     #[error("unknown RDB version {0}")]
     Version(u16),
     /// Decompression would exceed the reader's memory limit.
     #[error("the value exceeds the memory limit")]
     TooLarge,
-    /// The checksum does not match.
     #[error("the checksum does not match")]
     Checksum,
 }
@@ -300,7 +296,6 @@ fn parse_footer(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
     Ok((format, body))
 }
 
-/// A decoded value.
 #[derive(Debug)]
 pub(crate) struct LoadedValue {
     pub value: crate::keyspace::Value,

@@ -25,7 +25,6 @@ const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwx
 pub struct ModuleName([u8; 9]);
 
 impl ModuleName {
-    /// Extracts the name from a module type ID.
     pub(super) fn from_type_id(type_id: u64) -> Self {
         let letter = |i: usize| ALPHABET[(type_id >> (10 + 6 * (8 - i))) as usize & 63];
         ModuleName(core::array::from_fn(letter))

@@ -80,7 +80,6 @@ impl StepLimit {
     }
 }
 
-/// Options for encoding values.
 #[derive(Debug, Default)]
 pub(crate) struct SaveOptions<'a> {
     /// Compresses long strings if present.

@@ -17,10 +17,7 @@ const HALF_CIRCUMFERENCE_M: f64 = 20_037_726.37;
 #[derive(Clone, Copy, Debug)]
 pub enum Shape {
     /// Everything up to a distance.
-    Circle {
-        /// In meters.
-        radius_m: f64,
-    },
+    Circle { radius_m: f64 },
     /// Everything between two meridians and two parallels.
     Rectangle {
         /// From west to east, in meters, measured at the latitude of the candidate point.

@@ -49,7 +49,6 @@ impl HashLimits {
     }
 }
 
-/// A hash value.
 #[derive(Clone, Debug, Default)]
 pub struct Hash {
     repr: Repr,
@@ -364,7 +363,6 @@ impl Hash {
         };
     }
 
-    /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let heap = match &self.repr {
             Repr::Listpack(entries) => entries.heap_bytes(),
@@ -393,7 +391,6 @@ impl Hash {
         }
     }
 
-    /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
             Repr::Listpack(_) => 1,

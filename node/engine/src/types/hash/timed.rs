@@ -229,7 +229,6 @@ impl TimedHash {
         }
     }
 
-    /// Converts to the table representation.
     pub fn convert_to_hashtable(&mut self, seed: [u8; 16]) {
         let TimedHash::Listpack(entries) = self else { return };
         let mut timed =
@@ -241,7 +240,6 @@ impl TimedHash {
         *self = TimedHash::Table(timed);
     }
 
-    /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         match self {
             TimedHash::Listpack(_) => 1,

@@ -28,7 +28,6 @@ impl Histogram {
         self.registers[usize::from(value & 63)] += registers;
     }
 
-    /// Merges another histogram.
     pub fn merge(&mut self, other: &Histogram) {
         self.registers.iter_mut().zip(other.registers).for_each(|(sum, count)| *sum += count);
     }

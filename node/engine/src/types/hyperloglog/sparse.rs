@@ -17,7 +17,6 @@ const VALUE_RUN_MAX: usize = 4;
 /// Number of runs scanned for merging after a change, as in Redis.
 const MERGE_SCAN_RUNS: usize = 5;
 
-/// All registers are zero.
 pub(super) const ALL_ZERO: [u8; 2] = [0x40 | ((REGISTERS - 1) >> 8) as u8, 0xff];
 
 /// Registers in a row that have the same value.
@@ -110,7 +109,6 @@ pub(super) fn merge(registers: &[u8], union: &mut [u8]) -> Result<(), Corrupted>
     unpack(registers, |index, value| union[index] = union[index].max(value))
 }
 
-/// The outcome of raising a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RaiseOutcome {
     /// The register already has at least this value.
@@ -158,7 +156,6 @@ struct RunLocation {
     offset: usize,
     /// Byte offset of the previous run, or `offset` for the first.
     previous_offset: usize,
-    /// Its first register.
     first_register: usize,
     run: Run,
 }

@@ -18,7 +18,6 @@ pub(super) struct Chain {
     byte_len: usize,
 }
 
-/// The position of an element in a chain.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChainPosition {
     /// Index of the chunk.
@@ -28,13 +27,11 @@ pub(super) struct ChainPosition {
 }
 
 impl Chain {
-    /// A chain of one chunk.
     pub fn from_chunk(chunk: Chunk) -> Self {
         let (len, byte_len) = (chunk.len(), chunk.byte_len());
         Chain { chunks: Some(chunk).filter(|_| len > 0).into_iter().collect(), len, byte_len }
     }
 
-    /// All elements in one chunk.
     pub fn to_chunk(&self) -> Chunk {
         let mut merged = Chunk::default();
         self.chunks.iter().for_each(|chunk| merged.append(chunk));
@@ -58,7 +55,6 @@ impl Chain {
         self.chunks.shared_bytes()
     }
 
-    /// The chunks in order.
     pub fn chunks(&self) -> impl DoubleEndedIterator<Item = &Chunk> {
         self.chunks.iter()
     }
@@ -73,7 +69,6 @@ impl Chain {
         bytes + self.chunks.len() * overhead
     }
 
-    /// Appends an element.
     pub fn push_back(&mut self, element: &Encoded<'_>) {
         match self.chunks.back_mut() {
             Some(last) if has_room(last, element) => last.push_back(element),

@@ -36,7 +36,6 @@ impl Chunk {
         self.bytes.len() - self.start_offset()
     }
 
-    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.capacity()
     }
@@ -111,7 +110,6 @@ impl Chunk {
         element.is_prefix_of(&self.bytes[offset..])
     }
 
-    /// Appends an element.
     pub fn push_back(&mut self, element: &Encoded<'_>) {
         buffer::reserve(&mut self.bytes, stored_len(element));
         element.append(&mut self.bytes);

@@ -97,7 +97,6 @@ impl Directory {
         removed
     }
 
-    /// The chunks in order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Chunk> {
         self.blocks.iter().flatten().map(|chunk| &**chunk)
     }

@@ -68,7 +68,6 @@ impl ListLimits {
     }
 }
 
-/// One of the ends of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// The first element: `LEFT`.
@@ -77,7 +76,6 @@ pub enum End {
     Back,
 }
 
-/// A list value.
 #[derive(Clone, Debug)]
 pub struct List {
     repr: Repr,
@@ -180,7 +178,6 @@ impl List {
         })
     }
 
-    /// The element at an index.
     pub fn get(&self, index: usize) -> Option<Element<'_>> {
         if index < self.len() { self.range(index, 1).next() } else { None }
     }
@@ -233,7 +230,6 @@ impl List {
         }
     }
 
-    /// All elements in order.
     pub fn iter(&self) -> impl Iterator<Item = Element<'_>> {
         self.range(0, self.len())
     }
@@ -285,7 +281,6 @@ impl List {
         }
     }
 
-    /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let heap = match &self.repr {
             Repr::Listpack(chunk) => chunk.heap_bytes(),

@@ -28,7 +28,6 @@ pub enum Element<'a> {
 }
 
 impl<'a> Element<'a> {
-    /// The element with this text.
     #[inline]
     pub fn from_bytes(text: &'a [u8]) -> Self {
         quoris_resp::parse_i64(text).map_or(Element::Bytes(text), Element::Integer)
@@ -49,7 +48,6 @@ impl<'a> Element<'a> {
         self.with_bytes(<[u8]>::len)
     }
 
-    /// A copy of the text.
     pub fn to_vec(self) -> Vec<u8> {
         self.with_bytes(<[u8]>::to_vec)
     }
@@ -65,13 +63,11 @@ pub(crate) struct Encoded<'a> {
 }
 
 impl<'a> Encoded<'a> {
-    /// The encoding of this text.
     #[inline]
     pub fn from_bytes(text: &'a [u8]) -> Self {
         Self::new(Element::from_bytes(text))
     }
 
-    /// The encoding of an element.
     #[inline]
     pub fn new(element: Element<'a>) -> Self {
         match element {
@@ -135,7 +131,6 @@ impl<'a> Encoded<'a> {
         buf[head.len()..][..tail.len()].copy_from_slice(tail);
     }
 
-    /// Appends the encoding.
     #[inline]
     pub fn append(&self, out: &mut Vec<u8>) {
         let (head, tail) = self.parts();

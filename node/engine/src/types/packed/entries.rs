@@ -22,7 +22,6 @@ impl<const WIDTH: usize> Entries<WIDTH> {
         self.count as usize
     }
 
-    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.capacity()
     }
@@ -116,7 +115,6 @@ impl<const WIDTH: usize> Entries<WIDTH> {
         start..start + entry_size::<WIDTH>(&self.bytes[start..])
     }
 
-    /// All entries in order.
     pub fn iter(&self) -> Iter<'_, WIDTH> {
         Iter { rest: &self.bytes }
     }
@@ -142,7 +140,6 @@ impl<'a, const WIDTH: usize> Iterator for Iter<'a, WIDTH> {
     }
 }
 
-/// Decodes the elements of one entry.
 #[inline]
 pub(in crate::types) fn decode_entry<const WIDTH: usize>(mut entry: &[u8]) -> [Element<'_>; WIDTH] {
     core::array::from_fn(|_| {

@@ -78,12 +78,10 @@ impl Integers {
         });
     }
 
-    /// All integers in order.
     pub fn iter(&self) -> impl Iterator<Item = i64> {
         (0..self.len()).map(|index| self.get(index))
     }
 
-    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         with!(self, vector => vector.capacity() * size_of_val(&vector.first().copied().unwrap_or(0)))
     }

@@ -55,7 +55,6 @@ impl SetLimits {
     }
 }
 
-/// A set value.
 #[derive(Clone, Debug)]
 pub struct Set {
     repr: Repr,
@@ -349,7 +348,6 @@ impl Set {
         }
     }
 
-    /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let heap = match &self.repr {
             Repr::Integers(integers) => integers.heap_bytes(),
@@ -380,7 +378,6 @@ impl Set {
         }
     }
 
-    /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
             Repr::Integers(_) | Repr::Listpack(_) => 1,

@@ -79,7 +79,6 @@ impl SetTable {
         removed
     }
 
-    /// Counts the expired members.
     pub fn count_expired(&self, now_ms: u64) -> usize {
         self.expiry_index
             .as_ref()
@@ -90,7 +89,6 @@ impl SetTable {
         self.expiry_index.as_ref()?.earliest_ms()
     }
 
-    /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         self.table.allocation_count()
             + self.expiry_index.as_ref().map_or(0, |expiry_index| expiry_index.allocation_count())

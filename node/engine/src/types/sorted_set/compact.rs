@@ -45,7 +45,6 @@ impl Compact {
         elements.into_iter()
     }
 
-    /// The score of a member.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         self.iter().find(|(found, _)| *found == member).map(|(_, score)| score)
     }
@@ -113,7 +112,6 @@ impl Compact {
         self.bytes.len()
     }
 
-    /// Approximate size in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Compact>() + self.bytes.capacity()
     }

@@ -100,12 +100,10 @@ impl LargeSortedSet {
         Some(rebuilt)
     }
 
-    /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         tree::allocation_count(self.tree.len()) + self.members.allocation_count()
     }
 
-    /// Approximate size in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<LargeSortedSet>()
             + self.members.memory_bytes()

@@ -31,7 +31,6 @@ const TABLE_LEN_MAX: usize = 3584;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberId(u32);
 
-/// All members of a set.
 #[derive(Clone, Debug)]
 pub struct Members {
     hasher: KeyHasher,
@@ -78,25 +77,21 @@ impl Members {
         Members { records: self.records.clone(), ..Members::new(self.hasher.clone()) }
     }
 
-    /// The bytes of a member.
     #[inline]
     pub fn bytes(&self, id: MemberId) -> &[u8] {
         bytes_in(&self.records, id)
     }
 
-    /// The score of a member.
     #[inline]
     pub fn score(&self, id: MemberId) -> f64 {
         let score = self.records.get(id.0 as usize).first_chunk();
         f64::from_le_bytes(*score.expect("a record begins with a score"))
     }
 
-    /// Changes the score of a member.
     pub fn set_score(&mut self, id: MemberId, score: f64) {
         *self.records.prefix_mut(id.0 as usize) = score.to_le_bytes();
     }
 
-    /// Finds a member.
     pub fn find(&self, bytes: &[u8]) -> Option<MemberId> {
         let hash = self.hasher.hash(bytes);
         let table = &self.tables[self.table_of(hash)];
@@ -177,7 +172,6 @@ impl Members {
         }
     }
 
-    /// Approximate size in bytes.
     pub fn memory_bytes(&self) -> usize {
         let index = match &self.tables[..] {
             [only] => only.ids.allocation_size(),

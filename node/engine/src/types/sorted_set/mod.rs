@@ -54,7 +54,6 @@ impl SortedSetLimits {
     }
 }
 
-/// A sorted set.
 #[derive(Clone, Debug)]
 pub struct SortedSet {
     repr: Repr,
@@ -156,7 +155,6 @@ impl SortedSet {
         matches!(self.repr, Repr::Compact(_))
     }
 
-    /// The score of a member.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.repr {
             Repr::Compact(compact) => compact.score(member),
@@ -320,7 +318,6 @@ impl SortedSet {
         }
     }
 
-    /// The member at a rank.
     pub fn get_by_rank(&self, rank: usize) -> Option<(&[u8], f64)> {
         match &self.repr {
             Repr::Compact(compact) => compact.iter().nth(rank),
@@ -386,7 +383,6 @@ impl SortedSet {
         }
     }
 
-    /// Approximate size in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<SortedSet>()
             + match &self.repr {
@@ -395,7 +391,6 @@ impl SortedSet {
             }
     }
 
-    /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
             Repr::Compact(_) => 1,

@@ -40,7 +40,6 @@ impl Pending {
     }
 }
 
-/// A consumer of a group.
 #[derive(Clone, Debug)]
 pub struct Consumer {
     name: Box<[u8]>,
@@ -74,7 +73,6 @@ impl LazyFreeable for Group {
     }
 }
 
-/// A consumer group.
 #[derive(Clone, Debug, Default)]
 pub struct Group {
     /// The last id that was delivered.

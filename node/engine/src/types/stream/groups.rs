@@ -107,7 +107,6 @@ impl Stream {
         true
     }
 
-    /// Removes the group with this name, and returns it.
     pub fn remove_group(&mut self, name: &[u8]) -> Option<Group> {
         self.group(name)?;
         let groups = self.groups.0.as_mut()?.for_change(name);

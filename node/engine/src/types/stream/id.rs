@@ -14,7 +14,6 @@ pub struct StreamId {
 impl StreamId {
     /// `0-0`: no entry has it.
     pub const MIN: StreamId = StreamId { ms: 0, seq: 0 };
-    /// The greatest id.
     pub const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
 
     pub const fn new(ms: u64, seq: u64) -> Self {

@@ -54,7 +54,6 @@ use crate::settings::Settings;
 /// Maximum size in bytes of one entry's fields and values, and of a node.
 pub const ENTRY_BYTES_MAX: u64 = 1 << 30;
 
-/// The size limits of a stream node.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamLimits {
     bytes: u64,
@@ -82,7 +81,6 @@ impl StreamLimits {
     }
 }
 
-/// A stream value.
 #[derive(Clone, Debug, Default)]
 pub struct Stream {
     /// Clones share the nodes copy-on-write.
@@ -148,7 +146,6 @@ impl Stream {
         self.memory_bytes() - self.node_bytes
     }
 
-    /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         let producers = self.producers.as_ref().map_or(0, |all| all.allocation_count());
         let groups = self.groups().map(|(_, group)| group.allocation_count()).sum::<usize>();
@@ -285,17 +282,14 @@ impl Stream {
         Backwards::new(&self.nodes, start, end)
     }
 
-    /// The entry with this id.
     pub fn get(&self, id: StreamId) -> Option<Entry<'_>> {
         self.range(id, id).next()
     }
 
-    /// Whether there is an entry with this id.
     pub fn contains(&self, id: StreamId) -> bool {
         self.get(id).is_some()
     }
 
-    /// The id of the last entry.
     pub fn last_entry_id(&self) -> Option<StreamId> {
         self.range_backwards(StreamId::MIN, StreamId::MAX).next().map(|entry| entry.id)
     }

@@ -71,7 +71,6 @@ impl Node {
         self.deleted_count.into()
     }
 
-    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.capacity()
     }
@@ -93,7 +92,6 @@ impl Node {
         self.bytes.shrink_to_fit();
     }
 
-    /// The fields of the master.
     pub fn master_fields(&self) -> impl ExactSizeIterator<Item = Element<'_>> {
         let (count, offset) = varint::read(&self.bytes, 0);
         Elements { rest: &self.bytes[offset..], remaining: count as usize }
@@ -232,7 +230,6 @@ impl Node {
     }
 }
 
-/// One entry of a stream.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
     pub id: StreamId,

@@ -193,12 +193,10 @@ impl Producers {
         })
     }
 
-    /// Estimates the memory used, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         size_of::<Producers>() + 2 * self.by_name.len() * size_of::<Producer>() + self.name_bytes
     }
 
-    /// Estimates the number of allocations.
     pub(super) fn allocation_count(&self) -> usize {
         1 + self.by_name.values().map(|producer| 2 + 2 * producer.order.len()).sum::<usize>()
     }

@@ -17,7 +17,6 @@ pub enum Threshold {
     Id(StreamId),
 }
 
-/// How to trim a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrimOptions {
     pub threshold: Threshold,

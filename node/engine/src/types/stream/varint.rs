@@ -6,10 +6,8 @@ use alloc::vec::Vec;
 /// Maximum number of decimal digits in a `u64`.
 pub(super) const U64_DIGITS_MAX: usize = 20;
 
-/// Maximum length of a varint.
 const VARINT_LEN_MAX: usize = 10;
 
-/// Appends a number.
 #[inline]
 pub(super) fn push(value: u64, out: &mut Vec<u8>) {
     let (bytes, len) = encode(value);

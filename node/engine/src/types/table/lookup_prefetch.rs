@@ -5,7 +5,6 @@ use super::index::Index;
 use crate::types::packed::Encoded;
 use crate::types::records::Records;
 
-/// A lookup that is being prefetched.
 #[derive(Debug)]
 pub(crate) struct LookupPrefetch<'t> {
     index: &'t Index,

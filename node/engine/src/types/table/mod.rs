@@ -134,7 +134,6 @@ impl<const WIDTH: usize> Table<WIDTH> {
         LookupPrefetch::new(self, key)
     }
 
-    /// All entries in order.
     pub fn iter(&self) -> impl Iterator<Item = [Element<'_>; WIDTH]> {
         self.records.iter().map(decode_entry)
     }

@@ -30,7 +30,6 @@ const METADATA: u8 = 1;
 const PENDING: u8 = 2;
 const RELEASED: u8 = 3;
 
-/// Maximum number of pending entries per chunk.
 const PENDING_PER_CHUNK_MAX: usize = 256;
 
 const BAD_CHUNK: RdbError = RdbError::Corrupt("stream chunk");

@@ -41,7 +41,6 @@ pub(crate) fn save(stream: &Stream, version: u8, out: &mut Output<'_>) {
     save_metadata(stream, version, out);
 }
 
-/// Appends one node.
 pub(crate) fn save_node(master: StreamId, node: &Node, out: &mut Output<'_>) {
     if !out.admits(node.listpack_bytes() as usize) {
         return;
