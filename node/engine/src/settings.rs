@@ -6,6 +6,7 @@
 //! configuration.
 
 use alloc::string::{String, ToString};
+use core::num::{NonZeroU16, ParseIntError};
 
 /// Replicated configuration: listpack and intset thresholds, size limits and script restrictions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,83 +132,62 @@ impl Settings {
     /// Changes one of [`Settings::NAMES`] or an internal setting. Returns false and changes nothing
     /// if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> bool {
-        let flag = Some(value == "yes");
-        let target = match name {
-            "hash-max-listpack-entries" => &mut self.hash_listpack_entries,
-            "hash-max-listpack-value" => &mut self.hash_listpack_value,
-            "set-max-intset-entries" => &mut self.set_intset_entries,
-            "set-max-listpack-entries" => &mut self.set_listpack_entries,
-            "set-max-listpack-value" => &mut self.set_listpack_value,
-            "zset-max-listpack-entries" => &mut self.zset_listpack_entries,
-            "zset-max-listpack-value" => &mut self.zset_listpack_value,
-            "list-max-listpack-size" => {
-                return assign(&mut self.list_node_size, value.parse().ok());
-            }
-            "stream-node-max-bytes" => {
-                return assign(&mut self.stream_node_bytes, value.parse().ok());
-            }
-            "stream-node-max-entries" => {
-                return assign(&mut self.stream_node_entries, value.parse().ok());
-            }
-            "hll-sparse-max-bytes" => {
-                return assign(&mut self.hyperloglog_sparse_bytes_max, value.parse().ok());
-            }
-            "proto-max-bulk-len" => return assign(&mut self.string_bytes_max, value.parse().ok()),
-            Settings::OUT_OF_MEMORY => return assign(&mut self.out_of_memory, flag),
-            Settings::ALLOW_DENIED_SCRIPT_COMMANDS => {
-                return assign(&mut self.allow_denied_script_commands, flag);
-            }
-            Settings::SYNC_INCOMPLETE => return assign(&mut self.sync_incomplete, flag),
-            Settings::MULTI_SHARD => return assign(&mut self.multi_shard, flag),
-            Settings::TRACK_FREQUENCY => return assign(&mut self.track_frequency, flag),
-            "maxmemory-policy" => {
-                self.track_frequency = value.ends_with("-lfu");
-                return true;
-            }
-            "databases" => {
-                let number = value.parse().ok().filter(|&number: &u16| number > 0);
-                return assign(&mut self.databases, number);
-            }
-            _ => return false,
-        };
-        // Thresholds saturate at `u32::MAX`, which is effectively unlimited.
-        let bounded = value.parse::<u64>().ok().map(|n| u32::try_from(n).unwrap_or(u32::MAX));
-        assign(target, bounded)
-    }
-}
-
-impl Settings {
-    /// Formats one of [`Settings::NAMES`] as a directive value. Returns `None` for unknown names
-    /// and for `maxmemory-policy`, which is only partly replicated.
-    pub fn get(&self, name: &str) -> Option<String> {
-        Some(match name {
-            "databases" => self.databases.to_string(),
-            "hash-max-listpack-entries" => self.hash_listpack_entries.to_string(),
-            "hash-max-listpack-value" => self.hash_listpack_value.to_string(),
-            "hll-sparse-max-bytes" => self.hyperloglog_sparse_bytes_max.to_string(),
-            "list-max-listpack-size" => self.list_node_size.to_string(),
-            "proto-max-bulk-len" => self.string_bytes_max.to_string(),
-            "set-max-intset-entries" => self.set_intset_entries.to_string(),
-            "stream-node-max-bytes" => self.stream_node_bytes.to_string(),
-            "stream-node-max-entries" => self.stream_node_entries.to_string(),
-            "set-max-listpack-entries" => self.set_listpack_entries.to_string(),
-            "set-max-listpack-value" => self.set_listpack_value.to_string(),
-            "zset-max-listpack-entries" => self.zset_listpack_entries.to_string(),
-            "zset-max-listpack-value" => self.zset_listpack_value.to_string(),
-            _ => return None,
-        })
-    }
-}
-
-/// Stores `value` in `target` if there is one, and returns whether it did.
-fn assign<T>(target: &mut T, value: Option<T>) -> bool {
-    match value {
-        Some(value) => {
-            *target = value;
-            true
+        let flag = value == "yes";
+        match name {
+            Settings::OUT_OF_MEMORY => self.out_of_memory = flag,
+            Settings::ALLOW_DENIED_SCRIPT_COMMANDS => self.allow_denied_script_commands = flag,
+            Settings::SYNC_INCOMPLETE => self.sync_incomplete = flag,
+            Settings::MULTI_SHARD => self.multi_shard = flag,
+            Settings::TRACK_FREQUENCY => self.track_frequency = flag,
+            "maxmemory-policy" => self.track_frequency = value.ends_with("-lfu"),
+            _ => return self.set_number(name, value),
         }
-        None => false,
+        true
     }
+}
+
+/// Declares the directives that hold a number: name, field and parser.
+macro_rules! numbers {
+    ($($name:literal => $field:ident, $parse:expr;)*) => {
+        impl Settings {
+            /// Formats one of [`Settings::NAMES`] as a directive value. Returns `None` for unknown
+            /// names and for `maxmemory-policy`, which is only partly replicated.
+            pub fn get(&self, name: &str) -> Option<String> {
+                match name {
+                    $($name => Some(self.$field.to_string()),)*
+                    _ => None,
+                }
+            }
+
+            fn set_number(&mut self, name: &str, value: &str) -> bool {
+                match name {
+                    $($name => $parse(value).map(|number| self.$field = number).is_ok(),)*
+                    _ => false,
+                }
+            }
+        }
+    };
+}
+
+numbers! {
+    "databases" => databases, |text: &str| text.parse().map(NonZeroU16::get);
+    "hash-max-listpack-entries" => hash_listpack_entries, parse_threshold;
+    "hash-max-listpack-value" => hash_listpack_value, parse_threshold;
+    "hll-sparse-max-bytes" => hyperloglog_sparse_bytes_max, str::parse;
+    "list-max-listpack-size" => list_node_size, str::parse;
+    "proto-max-bulk-len" => string_bytes_max, str::parse;
+    "set-max-intset-entries" => set_intset_entries, parse_threshold;
+    "set-max-listpack-entries" => set_listpack_entries, parse_threshold;
+    "set-max-listpack-value" => set_listpack_value, parse_threshold;
+    "stream-node-max-bytes" => stream_node_bytes, str::parse;
+    "stream-node-max-entries" => stream_node_entries, str::parse;
+    "zset-max-listpack-entries" => zset_listpack_entries, parse_threshold;
+    "zset-max-listpack-value" => zset_listpack_value, parse_threshold;
+}
+
+/// Saturates at `u32::MAX`, which is effectively unlimited.
+fn parse_threshold(text: &str) -> Result<u32, ParseIntError> {
+    Ok(text.parse::<u64>()?.try_into().unwrap_or(u32::MAX))
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use self::ReplyError::Malformed;
 use crate::number::{parse_double, parse_i64};
 
 /// How deep aggregates may be nested. Redis's own client library stops at 9; scripts can return
@@ -219,12 +220,12 @@ impl<'a> Frame<'a> {
             return Err(ReplyError::UnknownType(kind));
         }
         let Some(end) = memchr::memchr(b'\r', &rest[..rest.len().min(LINE_BYTES_MAX)]) else {
-            return if rest.len() < LINE_BYTES_MAX { Ok(None) } else { Err(malformed(kind)) };
+            return if rest.len() < LINE_BYTES_MAX { Ok(None) } else { Err(Malformed(kind)) };
         };
         match rest.get(end + 1) {
             None => return Ok(None),
             Some(b'\n') => {}
-            Some(_) => return Err(malformed(kind)),
+            Some(_) => return Err(Malformed(kind)),
         }
         let (line, header_end) = (&rest[..end], end + 3);
         let frame = match kind {
@@ -233,12 +234,12 @@ impl<'a> Frame<'a> {
                     return Ok(Some((Frame::Null, header_end)));
                 };
                 let body = &buffer[header_end..];
-                let length = usize::try_from(length).map_err(|_| malformed(kind))?;
+                let length = usize::try_from(length).map_err(|_| Malformed(kind))?;
                 if body.len() < length.saturating_add(2) {
                     return Ok(None);
                 }
                 if &body[length..length + 2] != b"\r\n" {
-                    return Err(malformed(kind));
+                    return Err(Malformed(kind));
                 }
                 return Ok(Some((Frame::Bulk(kind, &body[..length]), header_end + length + 2)));
             }
@@ -271,7 +272,7 @@ fn parse_length(kind: u8, line: &[u8]) -> Result<Option<u64>, ReplyError> {
         Some(-1) if matches!(kind, b'$' | b'*') => Ok(None),
         // A quarter of the range leaves room to count keys and values of a map.
         Some(count @ 0..=0x3fff_ffff_ffff_ffff) => Ok(Some(count as u64)),
-        _ => Err(malformed(kind)),
+        _ => Err(Malformed(kind)),
     }
 }
 
@@ -285,7 +286,7 @@ fn build_reply(rest: &mut &[u8]) -> Result<Reply, ReplyError> {
         Frame::Bulk(b'!', bytes) => Ok(Reply::Error(lossy(bytes))),
         Frame::Bulk(b'=', bytes) => match bytes {
             [a, b, c, b':', text @ ..] => Ok(Reply::Verbatim(lossy(&[*a, *b, *c]), text.to_vec())),
-            _ => Err(malformed(b'=')),
+            _ => Err(Malformed(b'=')),
         },
         Frame::Bulk(_, bytes) => Ok(Reply::Bulk(bytes.to_vec())),
         Frame::Aggregate(b'%', count) => Ok(Reply::Map(build_pairs(rest, count)?)),
@@ -312,13 +313,13 @@ fn build_line(kind: u8, line: &[u8]) -> Result<Reply, ReplyError> {
     Ok(match (kind, line) {
         (b'+', _) => Reply::Simple(lossy(line)),
         (b'-', _) => Reply::Error(lossy(line)),
-        (b':', _) => Reply::Integer(parse_i64(line).ok_or(malformed(kind))?),
+        (b':', _) => Reply::Integer(parse_i64(line).ok_or(Malformed(kind))?),
         (b',', b"nan") => Reply::Double(f64::NAN),
-        (b',', _) => Reply::Double(parse_double(line).ok_or(malformed(kind))?),
+        (b',', _) => Reply::Double(parse_double(line).ok_or(Malformed(kind))?),
         (b'#', b"t") => Reply::Boolean(true),
         (b'#', b"f") => Reply::Boolean(false),
         (b'(', _) if is_whole_number(line) => Reply::BigNumber(lossy(line)),
-        _ => return Err(malformed(kind)),
+        _ => return Err(Malformed(kind)),
     })
 }
 
@@ -329,8 +330,4 @@ fn is_whole_number(line: &[u8]) -> bool {
 
 fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-fn malformed(kind: u8) -> ReplyError {
-    ReplyError::Malformed(kind)
 }

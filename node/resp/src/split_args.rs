@@ -16,12 +16,7 @@ use crate::request::{ProtocolError, Span};
 pub fn split(line: &[u8], spans: &mut Vec<Span>, out: &mut Vec<u8>) -> Result<(), ProtocolError> {
     let mut rest = line;
     loop {
-        while let [first, tail @ ..] = rest {
-            if !is_whitespace(*first) {
-                break;
-            }
-            rest = tail;
-        }
+        rest = &rest[rest.iter().take_while(|byte| is_whitespace(**byte)).count()..];
         if rest.is_empty() {
             return Ok(());
         }
@@ -36,8 +31,7 @@ fn parse_arg<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Prot
     loop {
         match rest {
             [] => return Ok(rest),
-            [b'"', tail @ ..] => return parse_double_quoted(tail, out),
-            [b'\'', tail @ ..] => return parse_single_quoted(tail, out),
+            [quote @ (b'"' | b'\''), tail @ ..] => return parse_quoted(*quote, tail, out),
             [first, tail @ ..] => {
                 if matches!(*first, b' ' | b'\t' | b'\n' | b'\r') {
                     return Ok(tail);
@@ -49,19 +43,20 @@ fn parse_arg<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Prot
     }
 }
 
-fn parse_double_quoted<'a>(
+fn parse_quoted<'a>(
+    quote: u8,
     mut rest: &'a [u8],
     out: &mut Vec<u8>,
 ) -> Result<&'a [u8], ProtocolError> {
     loop {
         rest = match rest {
             [b'\\', b'x', high, low, tail @ ..]
-                if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
+                if quote == b'"' && high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
             {
                 out.push(hex_digit(*high) << 4 | hex_digit(*low));
                 tail
             }
-            [b'\\', escaped, tail @ ..] => {
+            [b'\\', escaped, tail @ ..] if quote == b'"' || *escaped == quote => {
                 out.push(match escaped {
                     b'n' => b'\n',
                     b'r' => b'\r',
@@ -72,40 +67,16 @@ fn parse_double_quoted<'a>(
                 });
                 tail
             }
-            [b'"', tail @ ..] => return require_whitespace_after_quote(tail),
+            [byte, tail @ ..] if *byte == quote => {
+                let ends_argument = tail.first().is_none_or(|next| is_whitespace(*next));
+                return ends_argument.then_some(tail).ok_or(ProtocolError::UnbalancedQuotes);
+            }
             [byte, tail @ ..] => {
                 out.push(*byte);
                 tail
             }
             [] => return Err(ProtocolError::UnbalancedQuotes),
         };
-    }
-}
-
-fn parse_single_quoted<'a>(
-    mut rest: &'a [u8],
-    out: &mut Vec<u8>,
-) -> Result<&'a [u8], ProtocolError> {
-    loop {
-        rest = match rest {
-            [b'\\', b'\'', tail @ ..] => {
-                out.push(b'\'');
-                tail
-            }
-            [b'\'', tail @ ..] => return require_whitespace_after_quote(tail),
-            [byte, tail @ ..] => {
-                out.push(*byte);
-                tail
-            }
-            [] => return Err(ProtocolError::UnbalancedQuotes),
-        };
-    }
-}
-
-fn require_whitespace_after_quote(rest: &[u8]) -> Result<&[u8], ProtocolError> {
-    match rest.first() {
-        Some(byte) if !is_whitespace(*byte) => Err(ProtocolError::UnbalancedQuotes),
-        _ => Ok(rest),
     }
 }
 

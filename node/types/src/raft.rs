@@ -14,6 +14,7 @@ macro_rules! counter {
         $(#[$doc])*
         #[derive(
             Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+            Display,
         )]
         #[serde(transparent)]
         pub struct $name(pub u64);
@@ -22,12 +23,6 @@ macro_rules! counter {
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.fmt(f)
             }
         }
 

@@ -79,14 +79,8 @@ pub fn servable_consumer_count(
     next.map_or(0, |next| stream.range(next, StreamId::MAX).take(max_count).count())
 }
 
-/// Returns the stream at `key`, unless it has expired at `now_ms` or at the time of the last
-/// applied log entry.
 fn live_stream<'e>(engine: &'e Engine, db: u16, now_ms: u64, key: &[u8]) -> Option<&'e Stream> {
-    let keyspace = engine.keyspace();
-    let now_ms = now_ms.max(engine.last_stamp().now_ms);
-    let entry = keyspace.find(db, key);
-    let live = entry.filter(|entry| entry.expire_at_ms().is_none_or(|at_ms| at_ms > now_ms));
-    Stream::in_ref(live?.value())
+    Stream::in_ref(engine.live_entry(db, key, now_ms)?.value())
 }
 
 #[cfg(test)]

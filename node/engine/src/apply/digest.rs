@@ -23,14 +23,7 @@ use crate::keyspace::digest::entry_digest;
 impl Engine {
     /// Computes the digest of the whole replicated state in one blocking pass.
     pub fn digest(&self) -> u128 {
-        let mut buffer = Vec::new();
-        let mut sum = 0_u128;
-        for db in 0..self.keyspace.database_count() {
-            for entry in self.keyspace.database(db).entries_with_staged() {
-                sum = sum.wrapping_add(entry_digest(db, entry, &mut buffer));
-            }
-        }
-        finalize(sum, &self.digest_metadata())
+        finalize(self.sum_digests(usize::MAX).expect("there is no limit"), &self.digest_metadata())
     }
 
     /// Serializes the replicated state other than keys, as input to the digest.

@@ -324,11 +324,7 @@ impl Engine {
     /// Returns the command group and length of the list or sorted set at `key`, as of the last
     /// stamp. Used to serve blocked clients.
     pub fn elements_to_pop(&self, db: u16, key: &[u8]) -> Option<(Group, usize)> {
-        if !matches!(self.key_state(db, key, 0), KeyState::Live { .. }) {
-            return None;
-        }
-        let entry = self.keyspace.find(db, key)?;
-        match entry.value() {
+        match self.live_entry(db, key, 0)?.value() {
             ValueRef::List(list) => Some((Group::List, list.len())),
             ValueRef::SortedSet(set) => Some((Group::SortedSet, set.len())),
             _ => None,
@@ -345,6 +341,14 @@ impl Engine {
             Some(ValueRef::String(string)) => Ok(string.with_bytes(|bytes| bytes == text)),
             Some(_) => Err(WRONG_TYPE),
         }
+    }
+
+    /// Looks up a key, unless it has expired at `now_ms` or at the last applied stamp.
+    pub(super) fn live_entry(&self, db: u16, key: &[u8], now_ms: u64) -> Option<&Entry> {
+        let now_ms = now_ms.max(self.last_stamp.now_ms);
+        self.keyspace
+            .find(db, key)
+            .filter(|it| it.expire_at_ms().is_none_or(|at_ms| at_ms > now_ms))
     }
 
     /// Returns the state of a key at `now_ms`, or at the last applied stamp if that is later.

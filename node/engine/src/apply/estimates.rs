@@ -5,7 +5,7 @@ use quoris_resp::parse_i64;
 use crate::apply::engine::Engine;
 use crate::command::growth::{
     Estimate, MemoryGrowth, SORTED_SET_OVERHEAD, capacity_growth_bytes, reallocation_bytes,
-    source_key_indexes, string_growth_bytes, visit_cost,
+    source_key_indexes, string_growth_bytes,
 };
 use crate::command::spec::{Group, ReplySize};
 use crate::command::{Args, Command};
@@ -41,10 +41,7 @@ impl Engine {
             });
         }
         let Some(entry) = entry else { return 0 };
-        let len = || match entry.value() {
-            ValueRef::String(string) => string.len(),
-            _ => visit_cost(entry),
-        };
+        let len = || entry.value().len();
         let count_at = |index| {
             args.try_get(index).and_then(parse_i64).map_or(1, |count| len().min(count as usize))
         };

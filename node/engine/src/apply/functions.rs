@@ -53,7 +53,7 @@ impl Engine {
         let current = &self.scripting.functions;
         let mut next = current.clone();
         let change_reply =
-            next.apply(change, &mut ManifestBuilder::new(self.scripting.borrow_host()?.get()))?;
+            next.apply(change, &mut ManifestBuilder::new(&mut *self.scripting.borrow_host()?))?;
         if !next.has_same_libraries(current) {
             let sources = next.sources().map(<[u8]>::to_vec).collect();
             return Ok(FunctionDryRun {
@@ -92,7 +92,7 @@ impl Engine {
 
     fn manifest_of<'a>(&self, changes: impl Iterator<Item = Change<'a>>) -> Result<Vec<u8>> {
         let mut host = self.scripting.borrow_host()?;
-        let (mut trial, mut builder) = (Functions::default(), ManifestBuilder::new(host.get()));
+        let (mut trial, mut builder) = (Functions::default(), ManifestBuilder::new(&mut *host));
         for change in changes {
             trial.apply(change, &mut builder)?;
         }

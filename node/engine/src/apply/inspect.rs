@@ -34,10 +34,7 @@ impl Engine {
     /// Describes a key without updating its LRU/LFU metadata. Database `db` must exist.
     pub fn inspect(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyInfo> {
         let now_ms = now_ms.max(self.last_stamp.now_ms);
-        let entry = self.keyspace.find(db, key)?;
-        if entry.expire_at_ms().is_some_and(|expire_at_ms| expire_at_ms <= now_ms) {
-            return None;
-        }
+        let entry = self.live_entry(db, key, now_ms)?;
         Some(KeyInfo {
             encoding: entry.encoding(),
             serialized: hash_value(entry, self.step_bytes_max, &mut Vec::new()),
@@ -49,10 +46,14 @@ impl Engine {
     /// Returns the sum of all slot digests. Unlike [`Engine::digest`], it covers only the keys.
     /// Returns `None` if an element exceeds [`Engine::limit_step_bytes`].
     pub fn content_digest(&self) -> Option<u128> {
+        self.sum_digests(self.step_bytes_max)
+    }
+
+    pub(super) fn sum_digests(&self, bytes_max: usize) -> Option<u128> {
         let (mut sum, mut buffer) = (0_u128, Vec::new());
         for db in 0..self.keyspace.database_count() {
             for entry in self.keyspace.database(db).entries_with_staged() {
-                let digest = limited_entry_digest(db, entry, self.step_bytes_max, &mut buffer)?;
+                let digest = limited_entry_digest(db, entry, bytes_max, &mut buffer)?;
                 sum = sum.wrapping_add(digest);
             }
         }

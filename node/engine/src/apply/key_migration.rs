@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 
 use crate::apply::engine::Engine;
 use crate::command::growth::logical_bytes;
-use crate::keyspace::Entry;
 use crate::keyspace::digest::entry_digest;
 use crate::keyspace::rdb;
 
@@ -43,12 +42,5 @@ impl Engine {
     /// Returns whether the key exists and has not expired at `now_ms`.
     pub fn is_live(&self, db: u16, key: &[u8], now_ms: u64) -> bool {
         self.live_entry(db, key, now_ms).is_some()
-    }
-
-    fn live_entry(&self, db: u16, key: &[u8], now_ms: u64) -> Option<&Entry> {
-        let now_ms = now_ms.max(self.last_stamp.now_ms);
-        // The database may have been selected before `databases` was lowered.
-        let entry = self.keyspace.find(db, key)?;
-        entry.expire_at_ms().is_none_or(|expire_at_ms| expire_at_ms > now_ms).then_some(entry)
     }
 }

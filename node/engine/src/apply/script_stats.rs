@@ -26,9 +26,7 @@ impl Engine {
             libraries: scripting.functions.libraries().len(),
             functions: scripting.functions.function_count(),
             function_bytes: scripting.functions.memory_bytes(),
-            interpreter_bytes: scripting
-                .borrow_host()
-                .map_or(0, |mut host| host.get().memory_bytes()),
+            interpreter_bytes: scripting.borrow_host().map_or(0, |host| host.memory_bytes()),
         }
     }
 }

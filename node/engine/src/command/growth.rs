@@ -119,14 +119,10 @@ pub(crate) fn source_key_indexes(
 }
 
 /// The cost of visiting a whole value, in the units of [`crate::WorkBudget`].
-pub(crate) fn visit_cost(entry: &Entry) -> usize {
+fn visit_cost(entry: &Entry) -> usize {
     match entry.value() {
         ValueRef::String(string) => string.len().div_ceil(64),
-        ValueRef::List(list) => list.len(),
-        ValueRef::Set(set) => set.len(),
-        ValueRef::SortedSet(set) => set.len(),
-        ValueRef::Hash(hash) => hash.len(),
-        ValueRef::Boxed(boxed) => boxed.0.element_count(),
+        collection => collection.len(),
     }
 }
 
@@ -302,25 +298,18 @@ impl WriteCx<'_> {
     }
 }
 
-/// The length of an element's text.
-pub(crate) fn text_len(element: Element<'_>) -> usize {
-    element.with_bytes(<[u8]>::len)
-}
-
 /// The approximate size of a value in bytes, equal on all replicas. Visits every element.
 pub(crate) fn logical_bytes(value: ValueRef<'_>) -> usize {
     match value {
         ValueRef::String(string) => string.len(),
-        ValueRef::List(list) => list.iter().map(|element| text_len(element) + LIST_OVERHEAD).sum(),
-        ValueRef::Set(set) => set.iter().map(|it| text_len(it) + SET_OVERHEAD).sum(),
+        ValueRef::List(list) => list.iter().map(|element| element.len() + LIST_OVERHEAD).sum(),
+        ValueRef::Set(set) => set.iter().map(|it| it.len() + SET_OVERHEAD).sum(),
         ValueRef::Hash(hash) => {
             let fields = hash.at(0).iter();
-            fields.map(|(field, value)| text_len(field) + text_len(value) + SET_OVERHEAD).sum()
+            fields.map(|(field, value)| field.len() + value.len() + SET_OVERHEAD).sum()
         }
         ValueRef::SortedSet(set) => {
-            let mut bytes = 0;
-            set.ascend(0, set.len(), |member, _| bytes += member.len() + SORTED_SET_OVERHEAD);
-            bytes
+            set.iter_ranks(0, set.len()).map(|it| it.member().len() + SORTED_SET_OVERHEAD).sum()
         }
         ValueRef::Boxed(boxed) => boxed.0.logical_bytes(),
     }
@@ -328,7 +317,7 @@ pub(crate) fn logical_bytes(value: ValueRef<'_>) -> usize {
 
 /// Whether a collection has an element, or a stream a node, of more than `bytes`.
 pub(crate) fn has_longer_element(value: &Value, bytes: usize) -> bool {
-    let is_longer = |element| text_len(element) > bytes;
+    let is_longer = |element: Element<'_>| element.len() > bytes;
     match value {
         Value::String(_) => false,
         Value::List(list) => list.iter().any(is_longer),

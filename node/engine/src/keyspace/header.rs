@@ -53,19 +53,15 @@ const INLINE_MASK: u64 = (1 << 12) - 1;
 impl Header {
     /// Returns the header for an inline string with at least `capacity` bytes.
     pub(super) fn for_inline(key_len: usize, capacity: usize, has_expiry: bool) -> Header {
-        let base = Self::base(Kind::Inline, key_len, has_expiry);
+        let base = Self::new(Kind::Inline, key_len, has_expiry);
         let used_bytes = base.key_offset() + key_len + capacity;
         let capacity = capacity + used_bytes.next_multiple_of(WORD_BYTES) - used_bytes;
         assert!(capacity as u64 <= INLINE_MASK, "inline capacity must fit in 12 bits");
         Header(base.0 | (capacity as u64) << INLINE_CAPACITY_SHIFT)
     }
 
-    /// The header of an entry with a value word.
-    pub(super) fn for_value_word(kind: Kind, key_len: usize, has_expiry: bool) -> Header {
-        Self::base(kind, key_len, has_expiry)
-    }
-
-    fn base(kind: Kind, key_len: usize, has_expiry: bool) -> Header {
+    /// Returns a header without inline capacity.
+    pub(super) fn new(kind: Kind, key_len: usize, has_expiry: bool) -> Header {
         let key_bits = match u8::try_from(key_len) {
             Ok(len) => u64::from(len) << KEY_LEN_SHIFT,
             Err(_) => LONG_KEY_FLAG,

@@ -126,7 +126,7 @@ impl Entry {
     /// An entry whose value is a word: an integer, or a pointer from `Box::into_raw`.
     fn with_word<T: Copy>(key: &[u8], kind: Kind, word: T, has_expiry: bool) -> Self {
         const { assert!(size_of::<T>() == WORD_BYTES && align_of::<T>() <= WORD_BYTES) };
-        let entry = Self::allocate(Header::for_value_word(kind, key.len(), has_expiry), key);
+        let entry = Self::allocate(Header::new(kind, key.len(), has_expiry), key);
         // SAFETY: every kind except `Inline` has a value word at this offset, and `T` is
         // word-sized.
         unsafe { entry.value_word::<T>().write(word) };

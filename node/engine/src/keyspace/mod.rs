@@ -57,9 +57,7 @@ pub use layout::Entry;
 pub(crate) use layout::string_capacity;
 pub(crate) use rank::{EvictionRank, age_and_retain_candidates};
 pub(crate) use sample::KeyRun;
-pub use value::{
-    Collection, Content, StringRef, StringValue, Value, ValueKind, ValueMut, ValueRef,
-};
+pub use value::{Collection, Content, StringRef, StringValue, Value, ValueMut, ValueRef};
 pub use value_builder::ValueBuilder;
 
 use alloc::sync::Arc;

@@ -174,8 +174,8 @@ impl Keyspace {
     /// See [`Engine::pre_image_bytes`](crate::Engine::pre_image_bytes).
     pub(crate) fn pre_image_bytes(&self) -> usize {
         let flushed_bytes: usize = self.flushed.iter().map(Database::used_bytes).sum();
-        let databases = self.databases.iter().chain(&self.flushed);
-        flushed_bytes + databases.map(Database::pre_image_bytes).sum::<usize>()
+        let savings = self.databases.iter().chain(&self.flushed).filter_map(Database::saving);
+        flushed_bytes + savings.map(|saving| saving.pre_images.bytes).sum::<usize>()
     }
 
     /// A lower bound for the memory that abandoning the snapshot would free.
@@ -262,10 +262,6 @@ impl Database {
 
     pub(crate) fn has_pre_images(&self) -> bool {
         self.saving().is_some_and(|saving| !saving.pre_images.entries.is_empty())
-    }
-
-    fn pre_image_bytes(&self) -> usize {
-        self.saving().map_or(0, |saving| saving.pre_images.bytes)
     }
 
     /// Passes a batch of pre-images to `take`.

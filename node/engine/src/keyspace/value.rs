@@ -32,17 +32,6 @@ pub enum Content<'a> {
     Owned(Value),
 }
 
-impl<'a> StringRef<'a> {
-    /// Chooses the encoding for a client's string: integer if it is one in canonical form.
-    #[inline]
-    pub fn from_bytes(bytes: &'a [u8]) -> StringRef<'a> {
-        match quoris_resp::parse_i64(bytes) {
-            Some(integer) => StringRef::Integer(integer),
-            None => StringRef::Bytes(bytes),
-        }
-    }
-}
-
 #[derive(Clone, Copy, Debug)]
 pub enum ValueRef<'a> {
     String(StringRef<'a>),
@@ -63,77 +52,8 @@ pub enum ValueMut<'a> {
     Boxed(&'a mut Boxed),
 }
 
-/// A borrowed string.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StringRef<'a> {
-    /// An integer in canonical decimal form.
-    Integer(i64),
-    /// Any other bytes.
-    Bytes(&'a [u8]),
-}
-
-impl StringRef<'_> {
-    /// Calls `f` with the bytes of the string, printing an integer into a buffer on the stack.
-    #[inline]
-    pub fn with_bytes<R>(self, f: impl FnOnce(&[u8]) -> R) -> R {
-        match self {
-            StringRef::Bytes(bytes) => f(bytes),
-            StringRef::Integer(value) => f(itoa::Buffer::new().format(value).as_bytes()),
-        }
-    }
-
-    /// The length of the string in bytes.
-    pub fn len(self) -> usize {
-        self.with_bytes(<[u8]>::len)
-    }
-
-    pub fn is_empty(self) -> bool {
-        matches!(self, StringRef::Bytes([]))
-    }
-
-    /// The value as an integer, if its text is one in canonical form.
-    pub fn as_integer(self) -> Option<i64> {
-        match self {
-            StringRef::Integer(value) => Some(value),
-            StringRef::Bytes(bytes) => quoris_resp::parse_i64(bytes),
-        }
-    }
-
-    pub fn to_vec(self) -> Vec<u8> {
-        self.with_bytes(<[u8]>::to_vec)
-    }
-}
-
-/// The type of a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ValueKind {
-    /// `string`
-    String,
-    /// `list`
-    List,
-    /// `set`
-    Set,
-    /// `zset`
-    SortedSet,
-    /// `hash`
-    Hash,
-    /// A boxed type, such as `stream`, with its name.
-    Boxed(&'static str),
-}
-
-impl ValueKind {
-    /// Returns the name used by `TYPE`.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::String => "string",
-            Self::List => "list",
-            Self::Set => "set",
-            Self::SortedSet => "zset",
-            Self::Hash => "hash",
-            Self::Boxed(name) => name,
-        }
-    }
-}
+/// A borrowed string. Unlike in a collection, `Bytes` can hold the text of an integer.
+pub type StringRef<'a> = crate::types::Element<'a>;
 
 /// Maximum length of Redis's `embstr` encoding.
 const EMBSTR_LEN_MAX: usize = 44;
@@ -168,14 +88,27 @@ impl ValueRef<'_> {
         }
     }
 
-    pub fn kind(&self) -> ValueKind {
+    /// Returns the reply to `TYPE`.
+    pub fn type_name(&self) -> &'static str {
         match self {
-            Self::String(_) => ValueKind::String,
-            Self::List(_) => ValueKind::List,
-            Self::Set(_) => ValueKind::Set,
-            Self::SortedSet(_) => ValueKind::SortedSet,
-            Self::Hash(_) => ValueKind::Hash,
-            Self::Boxed(boxed) => ValueKind::Boxed(boxed.0.type_name()),
+            Self::String(_) => "string",
+            Self::List(_) => "list",
+            Self::Set(_) => "set",
+            Self::SortedSet(_) => "zset",
+            Self::Hash(_) => "hash",
+            Self::Boxed(boxed) => boxed.0.type_name(),
+        }
+    }
+
+    /// Returns the number of elements, or of bytes in a string.
+    pub(crate) fn len(self) -> usize {
+        match self {
+            Self::String(string) => string.len(),
+            Self::List(list) => list.len(),
+            Self::Set(set) => set.len(),
+            Self::SortedSet(set) => set.len(),
+            Self::Hash(hash) => hash.len(),
+            Self::Boxed(boxed) => boxed.0.element_count(),
         }
     }
 }

@@ -23,6 +23,13 @@ pub struct ValueBuilder {
     zset_skiplist: SortedSetLimits,
 }
 
+/// For values that are dropped after decoding, so that the hash seed is irrelevant.
+impl Default for ValueBuilder {
+    fn default() -> Self {
+        Self::new(&KeyHasher::new([0; 16]))
+    }
+}
+
 impl ValueBuilder {
     /// Creates a builder whose collections hash their members with `hasher`.
     pub fn new(hasher: &KeyHasher) -> Self {
@@ -57,11 +64,6 @@ impl ValueBuilder {
     /// Hashes `bytes` with the shard's seed.
     pub(crate) fn hash_bytes(&self, bytes: &[u8]) -> u64 {
         self.zset_listpack.hasher.hash(bytes)
-    }
-
-    /// Appends to a list.
-    pub fn list_push(&self, list: &mut List, text: &[u8]) {
-        list.push(End::Back, text);
     }
 
     pub fn new_set(&self, encoding: Encoding) -> Set {
@@ -154,7 +156,7 @@ impl ValueBuilder {
 
     fn copy_list(&self, list: &List) -> List {
         let mut copy = self.new_list(list.encoding());
-        list.iter().for_each(|element| element.with_bytes(|text| self.list_push(&mut copy, text)));
+        list.iter().for_each(|element| element.with_bytes(|text| copy.push(End::Back, text)));
         copy
     }
 }

@@ -3,32 +3,27 @@
 use alloc::string::String;
 
 use super::binary::UnroundedFloat;
-use super::text::{self, Magnitude};
+use super::text;
 
 /// Parses a double as Redis does (`getDoubleFromObject`): the whole text must be accepted by
 /// `strtod`, including hexadecimal and infinities. Rejects NaN, overflow and underflow to zero.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
-    let (negative, magnitude) = text::parse_number(text)?;
-    let value = match magnitude {
-        Magnitude::Infinity => f64::INFINITY,
-        Magnitude::Decimal(decimal) => {
-            let unsigned = text.strip_prefix(b"-").unwrap_or(text);
-            let value: f64 = core::str::from_utf8(unsigned).ok()?.parse().ok()?;
-            if value.is_infinite() || (value == 0.0 && !decimal.is_zero()) {
-                return None;
-            }
-            value
+    let parse = |text| core::str::from_utf8(text).ok()?.parse::<f64>().ok();
+    let (negative, body) = text::split_sign(text);
+    let (value, is_zero) = match body {
+        [b'i' | b'I', ..] => return parse(text),
+        [b'0', b'x' | b'X', digits @ ..] => match text::parse_hex(digits)? {
+            UnroundedFloat { mantissa: 0, .. } => (0.0, true),
+            unrounded => (round_to_double(unrounded), false),
+        },
+        [b'0'..=b'9' | b'.', ..] => {
+            let after_zeros = body.iter().find(|byte| !matches!(byte, b'0' | b'.'));
+            (parse(body)?, !after_zeros.is_some_and(u8::is_ascii_digit))
         }
-        Magnitude::Hex(UnroundedFloat { mantissa: 0, .. }) => 0.0,
-        Magnitude::Hex(unrounded) => {
-            let value = round_to_double(unrounded);
-            if value.is_infinite() || value == 0.0 {
-                return None;
-            }
-            value
-        }
+        _ => return None,
     };
-    Some(if negative { -value } else { value })
+    let is_in_range = value.is_finite() && (value != 0.0 || is_zero);
+    is_in_range.then_some(if negative { -value } else { value })
 }
 
 /// Rounds to the nearest double, ties to even.

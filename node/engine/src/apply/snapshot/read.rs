@@ -238,7 +238,7 @@ impl Loader {
             Record::Database(number) => self.key_loader()?.select(number),
             Record::Entry { metadata, kind, key } => {
                 let (value_start, keys) = (input.clone(), self.key_loader()?);
-                match keys.read_entry(&metadata, kind, &key, input) {
+                match load_entry(&key, metadata.expire_at_ms, kind, input, &keys.builder) {
                     // Unless it can be resumed, the entry is parsed again once more bytes arrive.
                     Err(RdbError::Truncated) => {
                         *input = value_start;
@@ -250,7 +250,7 @@ impl Loader {
                     Err(RdbError::Empty) if self.is_foreign_file() => {
                         self.skipped.record_empty_key()
                     }
-                    result => result?,
+                    entry => self.key_loader()?.insert(&metadata, &key, entry?)?,
                 }
             }
             Record::End if !self.is_headerless && self.format.has_checksum() => {
@@ -299,17 +299,6 @@ impl KeyLoader {
     fn select(&mut self, number: u16) {
         self.keyspace.ensure_database(number);
         self.db = number;
-    }
-
-    fn read_entry(
-        &mut self,
-        metadata: &EntryMetadata,
-        kind: u8,
-        key: &[u8],
-        input: &mut Input<'_>,
-    ) -> Result<(), RdbError> {
-        let entry = load_entry(key, metadata.expire_at_ms, kind, input, &self.builder)?;
-        self.insert(metadata, key, entry)
     }
 
     #[inline]

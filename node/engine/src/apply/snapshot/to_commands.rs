@@ -7,14 +7,14 @@ use quoris_resp::encode_command;
 use super::{COLOCATION, SLOTS, Skipped};
 use crate::keyspace::migration::{SlotSet, SlotState, SlotStates};
 use crate::keyspace::rdb::{Format, Input, RdbError, Record, append_footer, crc64, load_value};
-use crate::keyspace::{KeyHasher, Placement, ValueBuilder};
+use crate::keyspace::{Placement, ValueBuilder};
 
 const LARGE_PAYLOAD_BYTES: usize = 1 << 20;
 
 /// Incrementally converts an RDB file from any server into commands: `SELECT` when the database
 /// changes, `RESTORE` (and `BLESS`) per key, and `FUNCTION LOAD` per library. The commands are
 /// idempotent.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RdbToCommands {
     /// Buffered bytes of an incomplete record.
     buffer: Vec<u8>,
@@ -38,38 +38,14 @@ pub struct RdbToCommands {
     skipped: Skipped,
     stream_db: u16,
     /// The memory that one call may allocate, in bytes.
-    memory_limit: usize,
-}
-
-impl Default for RdbToCommands {
-    fn default() -> Self {
-        // Values are only validated, so the hash seed is irrelevant.
-        let builder = ValueBuilder::new(&KeyHasher::new([0; 16]));
-        let (buffer, retry_len, position, staged) = (Vec::new(), 0, 0, SlotSet::default());
-        RdbToCommands {
-            buffer,
-            retry_len,
-            format: None,
-            builder,
-            staged,
-            placement: Placement::default(),
-            db: 0,
-            position,
-            checksum: 0,
-            expects_checksum: false,
-            is_complete: false,
-            skipped: Skipped::default(),
-            stream_db: 0,
-            memory_limit: usize::MAX,
-        }
-    }
+    memory_limit: Option<usize>,
 }
 
 impl RdbToCommands {
     /// Makes later calls fail with [`RdbError::TooLarge`] if they could allocate more than
     /// `bytes`. A value is buffered, decoded, and copied twice.
     pub fn limit_memory(&mut self, bytes: usize) {
-        self.memory_limit = bytes;
+        self.memory_limit = Some(bytes);
     }
 
     /// Parses the next chunk, appends the completed commands to `requests` and returns their
@@ -78,10 +54,10 @@ impl RdbToCommands {
     /// # Errors
     /// Fails if the data is malformed or unsupported.
     pub fn push(&mut self, bytes: &[u8], requests: &mut Vec<u8>) -> Result<usize, RdbError> {
-        if self.buffer.len() > self.memory_limit / 3 {
+        if self.memory_limit.is_some_and(|limit| self.buffer.len() > limit / 3) {
             // The buffer may hold complete records that were not parsed yet.
             let count = self.convert_buffered(requests)?;
-            if self.buffer.len() > self.memory_limit / 3 {
+            if self.memory_limit.is_some_and(|limit| self.buffer.len() > limit / 3) {
                 return Err(RdbError::TooLarge);
             }
             return Ok(count + self.push(bytes, requests)?);
@@ -124,7 +100,8 @@ impl RdbToCommands {
 
     fn convert_buffered(&mut self, requests: &mut Vec<u8>) -> Result<usize, RdbError> {
         let mut buffer = core::mem::take(&mut self.buffer);
-        let (mut consumed, mut count, mut decompression_budget) = (0, 0, self.memory_limit / 4);
+        let (mut consumed, mut count, mut decompression_budget) =
+            (0, 0, self.memory_limit.unwrap_or(usize::MAX) / 4);
         while !self.is_complete {
             let mut input = Input::new(&buffer[consumed..]);
             input.decompression_budget = decompression_budget;

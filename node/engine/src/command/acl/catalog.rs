@@ -136,39 +136,18 @@ impl CommandCatalog {
         if command.spec.flags.has(Flags::INTERNAL) {
             return None;
         }
-        let (first, subcommands): (u16, &[Command]) =
-            match (self.numbering[id.0 as usize], &command.run) {
-                (Numbering::Subcommands(first), Run::Container(subcommands)) => {
-                    (first, subcommands)
-                }
-                (Numbering::ContainerAndSubcommands(first), Run::Container(subcommands)) => {
-                    (first - 1, subcommands)
-                }
-                (
-                    Numbering::Single(first)
-                    | Numbering::Subcommands(first)
-                    | Numbering::ContainerAndSubcommands(first),
-                    _,
-                ) => (first, &[]),
-            };
-        let Some(subcommand_name) = parts.next() else {
-            let runs_alone = !matches!(self.numbering[id.0 as usize], Numbering::Subcommands(_));
-            let count = subcommands.len() as u16 + u16::from(runs_alone);
-            return Some(RuleTarget {
-                numbers: first..first + count,
-                has_subcommands: !subcommands.is_empty(),
-            });
+        let subcommands = if let Run::Container(list) = command.run { list } else { &[] };
+        let (first, first_subcommand) = match self.numbering[id.0 as usize] {
+            Numbering::Single(number) => (number, number + 1),
+            Numbering::Subcommands(first) => (first, first),
+            Numbering::ContainerAndSubcommands(first) => (first - 1, first),
         };
-        let index = subcommands
-            .iter()
-            .position(|sub| subcommand_name.eq_ignore_ascii_case(sub.spec.name))?
-            as u16;
-        let number = first
-            + index
-            + u16::from(matches!(
-                self.numbering[id.0 as usize],
-                Numbering::ContainerAndSubcommands(_)
-            ));
+        let Some(name) = parts.next() else {
+            let numbers = first..first_subcommand + subcommands.len() as u16;
+            return Some(RuleTarget { numbers, has_subcommands: !subcommands.is_empty() });
+        };
+        let index = subcommands.iter().position(|sub| name.eq_ignore_ascii_case(sub.spec.name))?;
+        let number = first_subcommand + index as u16;
         Some(RuleTarget { numbers: number..number + 1, has_subcommands: false })
     }
 }

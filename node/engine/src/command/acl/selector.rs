@@ -275,10 +275,7 @@ impl Selector {
 
     /// Formats the rules that recreate this selector.
     pub fn describe(&self, rule_format: RuleFormat) -> Vec<u8> {
-        self.describe_with_commands(&self.format_commands(), rule_format)
-    }
-
-    fn describe_with_commands(&self, commands: &str, rule_format: RuleFormat) -> Vec<u8> {
+        let commands = self.format_commands();
         let (keys, channels) = (self.format_keys(rule_format), self.format_channels());
         let reset: &[u8] = if self.all_channels { b"" } else { b"resetchannels" };
         let parts = [&keys, reset, &channels, commands.as_bytes()];

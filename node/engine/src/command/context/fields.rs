@@ -115,26 +115,6 @@ impl WriteCx<'_> {
         Ok(self.get::<Set>(key)?.map(|set| set.at(self.now_ms())))
     }
 
-    /// Returns the hash at `key` for modification; see [`WriteCx::get_mut_for_elements`].
-    #[inline]
-    pub fn hash_mut<'a>(
-        &mut self,
-        key: &Key<'_>,
-        elements: impl Iterator<Item = &'a [u8]>,
-    ) -> Result<Option<&mut Hash>> {
-        self.get_mut_for_elements(key, elements)
-    }
-
-    /// Like [`WriteCx::hash_mut`], but creates an empty hash if the key is missing.
-    #[inline]
-    pub fn hash_or_new<'a>(
-        &mut self,
-        key: &Key<'_>,
-        elements: impl Iterator<Item = &'a [u8]>,
-    ) -> Result<&mut Hash> {
-        self.get_or_new_for_elements(key, elements)
-    }
-
     /// Returns the hash or set at `key` for modification. Those of `elements` that have expired are
     /// removed first, and the key is deleted if that empties it.
     #[inline]

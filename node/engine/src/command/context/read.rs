@@ -47,10 +47,6 @@ impl LookupStats {
 }
 
 impl<'e> ReadCx<'e> {
-    pub fn db(&self) -> u16 {
-        self.db
-    }
-
     /// The reader's time, in milliseconds since the Unix epoch. It must not decide what is visible;
     /// use [`ReadCx::expiry_cutoff_ms`] for that.
     pub fn now_ms(&self) -> u64 {

@@ -13,7 +13,7 @@ use super::{Functions, Library, LibraryLoader};
 use crate::command::Args;
 use crate::command::options::{self, Keyword};
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::keyspace::rdb::{FUNCTION, FUNCTION_PRE_GA, Input, RdbError, payload_body};
+use crate::keyspace::rdb::{FUNCTION, FUNCTION_PRE_GA, Input, RdbError, parse_footer};
 
 const NOT_FOUND: CommandError = CommandError::fixed("ERR Library not found");
 const FLUSH_OPTIONS: CommandError =
@@ -189,7 +189,8 @@ impl Functions {
 
 /// Loads the libraries in a `FUNCTION DUMP` payload.
 fn read_payload(payload: &[u8], loader: &mut dyn LibraryLoader) -> Result<Functions> {
-    let mut input = Input::new(payload_body(payload).map_err(|_| BAD_PAYLOAD)?);
+    let (_, body) = parse_footer(payload).map_err(|_| BAD_PAYLOAD)?;
+    let mut input = Input::new(body);
     input.decompression_budget = DECOMPRESSED_BYTES_MAX;
     let mut restored = Functions::default();
     while !input.is_empty() {

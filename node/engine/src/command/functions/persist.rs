@@ -11,7 +11,7 @@
 //! The last two list libraries that were loaded or deleted through another shard before this shard
 //! received the client's request; see [`super`].
 
-use alloc::string::{String, ToString as _};
+use alloc::string::ToString as _;
 use alloc::vec::Vec;
 
 use super::library::{Function, LibraryHeader};
@@ -63,26 +63,24 @@ impl Functions {
             .for_each(|name| emit(DELETE_AWAITING_REQUEST, name.as_bytes()));
     }
 
-    /// Loads an auxiliary field, after the libraries have been queued. Returns false if the field is not about functions.
+    /// Loads an auxiliary field, after the libraries have been queued. Ignores unknown names.
     ///
     /// # Errors
     /// Fails if the value is not in the format that [`Functions::save_fields`] writes.
-    pub(crate) fn load_field(&mut self, name: &str, value: &[u8]) -> Result<bool, RdbError> {
+    pub(crate) fn load_field(&mut self, name: &str, value: &[u8]) -> Result<(), RdbError> {
         const CORRUPT: RdbError = RdbError::Corrupt("function metadata field");
-        if name == MANIFEST {
-            self.install_pending(&mut Manifest::read(Input::new(value))?).map_err(|_| CORRUPT)?;
-            return Ok(true);
-        }
-        if !matches!(name, VERSION | LOAD_AWAITING_REQUEST | DELETE_AWAITING_REQUEST) {
-            return Ok(false);
-        }
-        let value = core::str::from_utf8(value).map_err(|_| CORRUPT)?;
+        let text = || core::str::from_utf8(value).map_err(|_| CORRUPT);
         match name {
-            VERSION => self.version = value.parse().map_err(|_| CORRUPT)?,
-            LOAD_AWAITING_REQUEST => _ = self.loads_awaiting_request.insert(String::from(value)),
-            _ => _ = self.deletes_awaiting_request.insert(String::from(value)),
+            MANIFEST => {
+                let mut manifest = Manifest::read(Input::new(value))?;
+                self.install_pending(&mut manifest).map_err(|_| CORRUPT)?;
+            }
+            VERSION => self.version = text()?.parse().map_err(|_| CORRUPT)?,
+            LOAD_AWAITING_REQUEST => _ = self.loads_awaiting_request.insert(text()?.into()),
+            DELETE_AWAITING_REQUEST => _ = self.deletes_awaiting_request.insert(text()?.into()),
+            _ => {}
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Queues a library from a snapshot. It becomes callable with the manifest field, or

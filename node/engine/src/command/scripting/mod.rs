@@ -27,7 +27,7 @@ use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
-use core::cell::{Cell, OnceCell, RefCell};
+use core::cell::{Cell, OnceCell, RefCell, RefMut};
 
 use quoris_resp::{Protocol, Writer};
 
@@ -122,16 +122,8 @@ impl<'a> ScriptParams<'a> {
     /// Parses `numkeys` at argument 2, followed by the keys and arguments.
     ///
     /// # Errors
-    /// Returns Redis's error if `numkeys` is not an integer, is negative or is too large.
-    pub(crate) fn parse(args: Args<'a>) -> Result<Self> {
-        Self::parse_with_error(args, crate::error::NOT_INTEGER)
-    }
-
-    /// Like [`ScriptParams::parse`], but reports a non-integer `numkeys` as `invalid_count`.
-    ///
-    /// # Errors
-    /// See [`ScriptParams::parse`].
-    pub(crate) fn parse_with_error(args: Args<'a>, invalid_count: CommandError) -> Result<Self> {
+    /// `invalid_count` if `numkeys` is not an integer, or Redis's error if it is out of range.
+    pub(crate) fn parse(args: Args<'a>, invalid_count: CommandError) -> Result<Self> {
         let count = quoris_resp::parse_i64(&args[2]).ok_or(invalid_count)?;
         if count > args.len() as i64 - 3 {
             return Err(TOO_MANY_KEYS);
@@ -160,27 +152,19 @@ pub fn memory_limit(headroom: u64) -> usize {
 }
 
 /// Why a script did not compile, or a library did not register its functions.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// The message of the compiler, or the error that has ended the library.
+    #[error("{0}")]
     Raised(String),
-    /// The source exceeds this number of bytes.
+    #[error("the source is longer than {0} bytes")]
     TooLong(usize),
+    #[error("not enough memory")]
     CompilerMemory,
+    #[error("ERR the library needs more memory than a script may have")]
     LibraryMemory,
+    #[error("ERR FUNCTION LOAD timeout")]
     Timeout,
-}
-
-impl core::fmt::Display for LoadError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str(match self {
-            Self::Raised(message) => message,
-            Self::TooLong(bytes) => return write!(f, "the source is longer than {bytes} bytes"),
-            Self::CompilerMemory => "not enough memory",
-            Self::LibraryMemory => "ERR the library needs more memory than a script may have",
-            Self::Timeout => "ERR FUNCTION LOAD timeout",
-        })
-    }
 }
 
 /// Runs scripts: one per engine.
@@ -298,19 +282,20 @@ impl Scripting {
         self.host.get_mut().take()
     }
 
-    /// Borrows the host until the guard is dropped. Scripts cannot call scripts, so borrows never
-    /// nest.
-    pub(crate) fn borrow_host(&self) -> Result<HostGuard<'_>> {
-        Ok(HostGuard { cell: &self.host, host: Some(self.take_host()?) })
+    /// Fails if a paused script holds the host.
+    pub(crate) fn borrow_host(&self) -> Result<RefMut<'_, dyn ScriptHost + 'static>> {
+        let host = self.host.try_borrow_mut().map_err(|_| NO_HOST)?;
+        let mut host = RefMut::filter_map(host, Option::as_deref_mut).map_err(|_| NO_HOST)?;
+        let hooks = self.hooks.as_ref();
+        host.set_memory_limit(hooks.map_or(MEMORY_LIMIT_MAX, |hooks| hooks.script_memory_limit()));
+        Ok(host)
     }
 
     /// Takes the host, so that it can run while the engine is not borrowed. The caller must pass it
     /// to [`Scripting::return_host`].
     pub(crate) fn take_host(&self) -> Result<Box<dyn ScriptHost>> {
-        let mut host = self.host.take().ok_or(NO_HOST)?;
-        let hooks = self.hooks.as_ref();
-        host.set_memory_limit(hooks.map_or(MEMORY_LIMIT_MAX, |hooks| hooks.script_memory_limit()));
-        Ok(host)
+        drop(self.borrow_host()?);
+        self.host.take().ok_or(NO_HOST)
     }
 
     pub(crate) fn return_host(&self, host: Box<dyn ScriptHost>) {
@@ -346,23 +331,5 @@ impl Scripting {
         if let Some(host) = self.host.get_mut() {
             host.reset();
         }
-    }
-}
-
-/// A borrowed script host, which is put back on drop.
-pub(crate) struct HostGuard<'s> {
-    cell: &'s RefCell<Option<Box<dyn ScriptHost>>>,
-    host: Option<Box<dyn ScriptHost>>,
-}
-
-impl HostGuard<'_> {
-    pub(crate) fn get(&mut self) -> &mut dyn ScriptHost {
-        self.host.as_deref_mut().expect("the guard holds the host until it is dropped")
-    }
-}
-
-impl Drop for HostGuard<'_> {
-    fn drop(&mut self) {
-        *self.cell.borrow_mut() = self.host.take();
     }
 }

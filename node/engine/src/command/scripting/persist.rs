@@ -24,11 +24,11 @@ impl Scripting {
         self.functions.save_fields(emit);
     }
 
-    /// Loads an auxiliary field. Returns false if it is not about scripts or functions.
+    /// Loads an auxiliary field if it is about scripts or functions.
     ///
     /// # Errors
     /// Fails if the value is not in the format that [`Scripting::save`] writes.
-    pub(crate) fn load(&mut self, name: &str, value: &[u8]) -> Result<bool, RdbError> {
+    pub(crate) fn load(&mut self, name: &str, value: &[u8]) -> Result<(), RdbError> {
         const CORRUPT: RdbError = RdbError::Corrupt("script");
         let parse = |source| Script::new(source).map(Rc::new).map_err(|_| CORRUPT);
         match name {
@@ -36,6 +36,6 @@ impl Scripting {
             EVICTABLE => self.cache.insert_evaluated(parse(value)?, []),
             _ => return self.functions.load_field(name, value),
         }
-        Ok(true)
+        Ok(())
     }
 }

@@ -6,7 +6,7 @@ use core::hash::{Hash, Hasher};
 use sha1::{Digest as _, Sha1};
 
 /// The SHA-1 digest that identifies a script.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sha([u8; 20]);
 
 impl Sha {
@@ -44,12 +44,6 @@ impl Hash for Sha {
 impl fmt::Display for Sha {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(core::str::from_utf8(&self.hex()).expect("digits are ASCII"))
-    }
-}
-
-impl fmt::Debug for Sha {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

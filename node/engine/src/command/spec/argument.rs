@@ -79,23 +79,17 @@ pub const fn pattern(name: &'static str) -> Arg {
 
 /// A keyword without a value.
 pub const fn token(name: &'static str, keyword: &'static str) -> Arg {
-    let mut argument = arg(name, ArgKind::Token);
-    argument.token = Some(keyword);
-    argument
+    arg(name, ArgKind::Token).after(keyword)
 }
 
 /// Exactly one of `children`.
 pub const fn one_of(name: &'static str, children: &'static [Arg]) -> Arg {
-    let mut argument = arg(name, ArgKind::OneOf);
-    argument.children = children;
-    argument
+    Arg { children, ..arg(name, ArgKind::OneOf) }
 }
 
 /// All of `children`, in order.
 pub const fn block(name: &'static str, children: &'static [Arg]) -> Arg {
-    let mut argument = arg(name, ArgKind::Block);
-    argument.children = children;
-    argument
+    Arg { children, ..arg(name, ArgKind::Block) }
 }
 
 impl Arg {
@@ -139,17 +133,7 @@ impl Arg {
     pub(super) const fn min_len(&self) -> i32 {
         let value_len = match self.kind {
             ArgKind::Token => return 1,
-            ArgKind::Block => {
-                let mut sum = 0;
-                let mut i = 0;
-                while i < self.children.len() {
-                    if !self.children[i].optional {
-                        sum += self.children[i].min_len();
-                    }
-                    i += 1;
-                }
-                sum
-            }
+            ArgKind::Block => required_len(self.children),
             ArgKind::OneOf => {
                 let mut shortest = i32::MAX;
                 let mut i = 0;
@@ -188,18 +172,15 @@ impl Arg {
     }
 }
 
+/// Returns the minimum number of request arguments that `args` take together.
+pub(super) const fn required_len(args: &[Arg]) -> i32 {
+    let [first, rest @ ..] = args else { return 0 };
+    required_len(rest) + if first.optional { 0 } else { first.min_len() }
+}
+
 /// Computes the arity of a command whose name takes `name_len` arguments. Negative means a
 /// minimum.
-pub(super) const fn arity(args: &[Arg], name_len: i32) -> i32 {
-    let mut count = name_len;
-    let mut varies = false;
-    let mut i = 0;
-    while i < args.len() {
-        if !args[i].optional {
-            count += args[i].min_len();
-        }
-        varies = varies || args[i].varies();
-        i += 1;
-    }
-    if varies { -count } else { count }
+pub(super) const fn arity(args: &'static [Arg], name_len: i32) -> i32 {
+    let count = name_len + required_len(args);
+    if block("", args).varies() { -count } else { count }
 }

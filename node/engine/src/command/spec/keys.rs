@@ -181,20 +181,12 @@ impl KeySpec {
 
     /// A `numkeys` argument at a fixed index, followed by the keys.
     pub const fn counted(index: usize) -> KeySpec {
-        KeySpec {
-            begin: BeginSearch::Index(index),
-            find: FindKeys::Count { first: 1, step: 1 },
-            access: KeyAccess::DEFAULT,
-        }
+        KeySpec { find: FindKeys::Count { first: 1, step: 1 }, ..KeySpec::single(index) }
     }
 
     /// One key after an option.
     pub const fn after_option(option: KeywordOption) -> KeySpec {
-        KeySpec {
-            begin: BeginSearch::Keyword(option),
-            find: FindKeys::Range { last: 0, step: 1, limit: 0 },
-            access: KeyAccess::DEFAULT,
-        }
+        KeySpec { begin: BeginSearch::Keyword(option), ..KeySpec::single(0) }
     }
 
     /// One key at a fixed index, unless that argument is empty.
@@ -308,11 +300,6 @@ impl Iterator for KeyIndexes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeysError;
 
-/// Derives the key specifications from the arguments of a command.
-pub(super) const fn derive(args: &[Arg]) -> [Option<KeySpec>; 3] {
-    derive_from(args, 1)
-}
-
 /// Derives key specifications for arguments that start at index `position`. Handles keys at fixed
 /// positions, a repeated key or block up to the end, and keys after a count.
 pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<KeySpec>; 3] {
@@ -329,7 +316,7 @@ pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<Ke
                 spec.find = FindKeys::Count { first: 1, step: 1 };
             } else if arg.multiple {
                 // Arguments after the repeated one are counted from the end (BLPOP's timeout).
-                let trailing = required_len(args, i + 1);
+                let trailing = super::argument::required_len(args.split_at(i + 1).1);
                 spec.find = FindKeys::Range { last: -1 - trailing, step: 1, limit: 0 };
             }
             specs[spec_count] = Some(spec);
@@ -350,16 +337,4 @@ pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<Ke
         i += 1;
     }
     specs
-}
-
-const fn required_len(args: &[Arg], from: usize) -> i32 {
-    let mut arg_count = 0;
-    let mut i = from;
-    while i < args.len() {
-        if !args[i].optional {
-            arg_count += args[i].min_len();
-        }
-        i += 1;
-    }
-    arg_count
 }

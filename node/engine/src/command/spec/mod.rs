@@ -142,7 +142,7 @@ impl Spec {
     pub const fn args(mut self, args: &'static [Arg]) -> Spec {
         self.args = args;
         self.arity = argument::arity(args, 1);
-        self.key_specs = keys::derive(args);
+        self.key_specs = keys::derive_from(args, 1);
         self
     }
 

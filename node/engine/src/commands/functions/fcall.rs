@@ -48,12 +48,12 @@ const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR Bad number of key
 
 fn fcall(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let function = find_function(&cx.entry.scripting().functions, &args)?;
-    run_as_write(cx, &function, ScriptParams::parse_with_error(args, INVALID_NUMKEYS)?, reply)
+    run_as_write(cx, &function, ScriptParams::parse(args, INVALID_NUMKEYS)?, reply)
 }
 
 fn fcall_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let function = find_function(&cx.scripting.functions, &args)?;
-    run_as_read(cx, &function, ScriptParams::parse_with_error(args, INVALID_NUMKEYS)?, reply)
+    run_as_read(cx, &function, ScriptParams::parse(args, INVALID_NUMKEYS)?, reply)
 }
 
 fn find_function(functions: &Functions, args: &Args<'_>) -> Result<Rc<Script>> {

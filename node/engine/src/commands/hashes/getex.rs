@@ -6,7 +6,7 @@ use quoris_resp::Writer;
 use super::{FIELDS, limits};
 use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
-use crate::command::growth::{MemoryGrowth, text_len};
+use crate::command::growth::MemoryGrowth;
 use crate::command::spec::{
     Flags, Group, KeyAccess, ReplySize, Spec, block, integer, key, one_of, string, token,
 };
@@ -15,7 +15,7 @@ use crate::commands::element_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSynta
 use crate::commands::elements;
 use crate::commands::expiry_options::{EXPIRATION_OR_KEEPTTL, EXPIRATION_OR_PERSIST};
 use crate::error::{CommandError, Result};
-use crate::types::Hash;
+use crate::types::{Element, Hash};
 
 /// `HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds
 /// | PERSIST] FIELDS numfields field [field …]`
@@ -70,11 +70,11 @@ fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         && let Some(hash) = cx.get::<Hash>(&key)?
     {
         cx.check_transient(
-            requested_fields.clone().filter_map(|it| hash.at(now_ms).get(it)).map(text_len),
+            requested_fields.clone().filter_map(|it| hash.at(now_ms).get(it)).map(Element::len),
         )?;
     }
     reply.array(requested_fields.len());
-    let Some(hash) = cx.hash_mut(&key, requested_fields.clone())? else {
+    let Some(hash) = cx.get_mut_for_elements::<Hash>(&key, requested_fields.clone())? else {
         requested_fields.for_each(|_| reply.null());
         return Ok(());
     };
@@ -144,7 +144,7 @@ fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let options = Options::parse(cx, &args, &HSETEX_SYNTAX)?;
     let key = cx.key(&args, 1);
     let field_names = args.range(options.part_args.clone()).step_by(2);
-    let hash = cx.hash_mut(&key, field_names.clone())?;
+    let hash = cx.get_mut_for_elements::<Hash>(&key, field_names.clone())?;
     let exists = |field| hash.as_ref().is_some_and(|hash| hash.at(now_ms).contains(field));
     if options
         .must_exist

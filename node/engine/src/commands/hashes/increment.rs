@@ -12,7 +12,7 @@ use crate::command::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, 
 use crate::command::{Args, Command, Run};
 use crate::commands::decimal::Decimal;
 use crate::error::{CommandError, NAN_OR_INFINITY, NOT_FLOAT, OVERFLOW, Result};
-use crate::types::Element;
+use crate::types::{Element, Hash};
 
 /// HINCRBY key field increment
 pub(super) const HINCRBY: Command = Command {
@@ -53,7 +53,7 @@ fn hincrby(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let (limits, now_ms) = (limits(cx), cx.now_ms());
     let key = cx.key(&args, 1);
     // Only an existing field can cause an error below, so an error never leaves an empty hash.
-    let hash = cx.hash_or_new(&key, once(args.get(2)))?;
+    let hash = cx.get_or_new_for_elements::<Hash>(&key, once(args.get(2)))?;
     let old = match hash.at(now_ms).get(args.get(2)) {
         None => 0,
         Some(Element::Integer(value)) => value,
@@ -79,7 +79,7 @@ fn hincrbyfloat(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) ->
     let (limits, now_ms) = (limits(cx), cx.now_ms());
     let key = cx.key(&args, 1);
     // As in `hincrby`, an error never leaves an empty hash.
-    let hash = cx.hash_or_new(&key, once(args.get(2)))?;
+    let hash = cx.get_or_new_for_elements::<Hash>(&key, once(args.get(2)))?;
     let old = match hash.at(now_ms).get(args.get(2)) {
         None => Decimal::ZERO,
         Some(value) => value.with_bytes(Decimal::parse).ok_or(VALUE_NOT_FLOAT)?,

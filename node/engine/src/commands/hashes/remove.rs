@@ -38,7 +38,7 @@ pub(super) const HGETDEL: Command = Command {
 
 fn hdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 1);
-    let removed = match cx.hash_mut(&key, args.from(2))? {
+    let removed = match cx.get_mut_for_elements::<Hash>(&key, args.from(2))? {
         Some(hash) => args.from(2).filter(|field| hash.remove(field)).count(),
         None => 0,
     };
@@ -56,7 +56,7 @@ fn hgetdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     cx.get::<Hash>(&key)?;
     let first = first_element_index::<Hash>(&args)?;
     let now_ms = cx.now_ms();
-    let mut hash = cx.hash_mut(&key, args.from(first))?;
+    let mut hash = cx.get_mut_for_elements::<Hash>(&key, args.from(first))?;
     reply.array(args.len() - first);
     let mut has_removed = false;
     for field in args.from(first) {

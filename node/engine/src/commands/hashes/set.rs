@@ -10,6 +10,7 @@ use crate::command::effects::EventClass;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
 use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, Result};
+use crate::types::Hash;
 
 /// `HSET key field value [field value …]`
 pub(super) const HSET: Command = Command {
@@ -56,7 +57,7 @@ fn set_fields(cx: &mut WriteCx<'_>, args: &Args<'_>, command_name: &str) -> Resu
     }
     let limits = limits(cx);
     let key = cx.key(args, 1);
-    let hash = cx.hash_or_new(&key, args.from(2).step_by(2))?;
+    let hash = cx.get_or_new_for_elements::<Hash>(&key, args.from(2).step_by(2))?;
     hash.convert_for_field_count((args.len() - 2) / 2, &limits);
     hash.reserve_for_request(args.from(2), &limits);
     let added = (2..args.len())
@@ -70,7 +71,7 @@ fn set_fields(cx: &mut WriteCx<'_>, args: &Args<'_>, command_name: &str) -> Resu
 fn hsetnx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (limits, now_ms) = (limits(cx), cx.now_ms());
     let key = cx.key(&args, 1);
-    let hash = cx.hash_or_new(&key, once(args.get(2)))?;
+    let hash = cx.get_or_new_for_elements::<Hash>(&key, once(args.get(2)))?;
     let is_new = !hash.at(now_ms).contains(args.get(2));
     if is_new {
         hash.insert(args.get(2), args.get(3), &limits);

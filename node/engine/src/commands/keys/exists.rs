@@ -53,6 +53,6 @@ fn touch(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 
 fn key_type(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let entry = cx.peek(&cx.key(&args, 1));
-    reply.simple(entry.map_or("none", |entry| entry.value().kind().name()));
+    reply.simple(entry.map_or("none", |entry| entry.value().type_name()));
     Ok(())
 }

@@ -123,7 +123,7 @@ impl<'a> ScanFilter<'a> {
     }
 
     pub(super) fn matches(&self, entry: &Entry) -> bool {
-        let has_type = |name: &[u8]| *name == *Keyword::new(entry.value().kind().name().as_bytes());
+        let has_type = |name: &[u8]| *name == *Keyword::new(entry.value().type_name().as_bytes());
         self.scan.matches(entry.key()) && self.type_name.as_deref().is_none_or(has_type)
     }
 }

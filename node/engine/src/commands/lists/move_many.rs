@@ -6,7 +6,7 @@ use quoris_resp::Writer;
 
 use super::{finish_removal, parse_end, pop_event, push};
 use crate::command::context::WriteCx;
-use crate::command::growth::{MemoryGrowth, text_len};
+use crate::command::growth::MemoryGrowth;
 use crate::command::options;
 use crate::command::spec::{
     Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, token,
@@ -141,7 +141,7 @@ fn move_elements(
     if cx.pop_needs_budget_check(count)
         && let Some(list) = cx.get::<List>(&source)?
     {
-        cx.check_pop_fits_budget(list.range(first, count).map(text_len))?;
+        cx.check_pop_fits_budget(list.range(first, count).map(Element::len))?;
     }
     let list = cx.get_mut::<List>(&source)?.expect("the source exists");
     let mut elements: Vec<Vec<u8>> = list.range(first, count).map(Element::to_vec).collect();

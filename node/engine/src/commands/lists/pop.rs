@@ -4,14 +4,14 @@ use quoris_resp::Writer;
 
 use super::{notify_removal, parse_end, pop_event};
 use crate::command::context::WriteCx;
-use crate::command::growth::{MemoryGrowth, text_len};
+use crate::command::growth::MemoryGrowth;
 use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, token};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements;
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
-use crate::types::{End, List, ListLimits};
+use crate::types::{Element, End, List, ListLimits};
 
 /// `LPOP key [count]`
 pub(super) const LPOP: Command = Command {
@@ -122,9 +122,9 @@ pub(super) fn pop_elements(
         && let Some(list) = cx.get::<List>(key)?
     {
         match end {
-            End::Front => cx.check_pop_fits_budget(list.iter().take(count).map(text_len))?,
+            End::Front => cx.check_pop_fits_budget(list.iter().take(count).map(Element::len))?,
             End::Back => {
-                cx.check_pop_fits_budget(list.iter_backwards().take(count).map(text_len))?
+                cx.check_pop_fits_budget(list.iter_backwards().take(count).map(Element::len))?
             }
         }
     }

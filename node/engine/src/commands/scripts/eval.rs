@@ -18,7 +18,7 @@ use crate::command::scripting::{
 };
 use crate::command::spec::{Arg, Flags, Group, Spec, integer, key, string};
 use crate::command::{Args, Command, Run};
-use crate::error::{CommandError, Result};
+use crate::error::{CommandError, NOT_INTEGER, Result};
 use crate::settings::Settings;
 
 pub(in crate::commands) const FLAGS: Flags = Flags::NOSCRIPT
@@ -95,7 +95,7 @@ const NO_CLUSTER: CommandError =
 const SHA_HEX_LEN: usize = 40;
 
 fn eval(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let parameters = ScriptParams::parse(args)?;
+    let parameters = ScriptParams::parse(args, NOT_INTEGER)?;
     let cached = cx.entry.scripting().cache.touch(&Sha::digest(&args[1]));
     if let Some(script) = cached {
         return run_as_write(cx, &script, parameters, reply);
@@ -126,12 +126,12 @@ fn evalsha(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 }
 
 fn eval_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let parameters = ScriptParams::parse(args)?;
+    let parameters = ScriptParams::parse(args, NOT_INTEGER)?;
     let script = if let Some(script) = find_for_read(cx, &Sha::digest(&args[1])) {
         script
     } else {
         let script = Rc::new(Script::new(&args[1])?);
-        compile(cx.scripting.borrow_host()?.get(), &script)?;
+        compile(&mut *cx.scripting.borrow_host()?, &script)?;
         cx.scripting.local_cache.borrow_mut().insert_evaluated_local(script.clone());
         script
     };
@@ -150,7 +150,7 @@ fn parse_evalsha(args: Args<'_>) -> Result<(Option<Sha>, ScriptParams<'_>)> {
     if args[1].len() != SHA_HEX_LEN {
         return Err(NO_SCRIPT);
     }
-    Ok((Sha::parse(&args[1]), ScriptParams::parse(args)?))
+    Ok((Sha::parse(&args[1]), ScriptParams::parse(args, NOT_INTEGER)?))
 }
 
 /// Looks up a script for a read: first in the replicated cache, then in this node's local cache.
@@ -188,7 +188,7 @@ pub(in crate::commands) fn run_as_read(
         }
     }
     let mut dispatcher = ReadDispatcher::new(cx, &parameters);
-    cx.scripting.borrow_host()?.get().run(script, parameters, &mut dispatcher, reply)
+    cx.scripting.borrow_host()?.run(script, parameters, &mut dispatcher, reply)
 }
 
 /// Returns whether `maxmemory` prevents a script with declared flags from running.

@@ -178,7 +178,7 @@ fn load(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 /// `SCRIPT LOAD` into this node's local cache, without replication.
 pub(super) fn load_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let script = Rc::new(Script::new(&args[2])?);
-    compile(cx.scripting.borrow_host()?.get(), &script)?;
+    compile(&mut *cx.scripting.borrow_host()?, &script)?;
     reply.bulk(&script.sha.hex());
     cx.scripting.local_cache.borrow_mut().insert_pinned_local(script);
     Ok(())

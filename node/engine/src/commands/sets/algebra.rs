@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use crate::command::growth::{SET_OVERHEAD, SizeMeter, text_len};
+use crate::command::growth::{SET_OVERHEAD, SizeMeter};
 use crate::error::Result;
 use crate::types::{Element, Members, Set, SetLimits};
 
@@ -66,7 +66,7 @@ impl Operation {
     ) -> Result<(Set, usize)> {
         let (mut result, mut meter) = (Set::default(), SizeMeter::new(bytes_max));
         self.for_each(sets, limits, bytes_max, |member| {
-            if meter.add(text_len(member) + SET_OVERHEAD) {
+            if meter.add(member.len() + SET_OVERHEAD) {
                 result.insert(member, limits);
             }
         })?;
@@ -123,7 +123,7 @@ fn union<'a>(
         // Members of the last set cannot recur, so they need not be recorded.
         let is_new =
             if is_last_set { !seen.contains_element(member) } else { seen.insert(member, &limits) };
-        let fits = is_last_set || !is_new || meter.add(text_len(member) + SET_OVERHEAD);
+        let fits = is_last_set || !is_new || meter.add(member.len() + SET_OVERHEAD);
         fits.then_some(is_new.then_some(member))
     });
     members.flatten()
@@ -144,7 +144,7 @@ fn difference<'a>(
         let mut other_members = others.iter().flat_map(|set| set.iter());
         others.len() > 1
             && others_len < first.len()
-            && other_members.all(|member| meter.add(text_len(member) + SET_OVERHEAD))
+            && other_members.all(|member| meter.add(member.len() + SET_OVERHEAD))
     });
     if let Some(first) = first_if_merging {
         for member in others.iter().flat_map(|set| set.iter()) {

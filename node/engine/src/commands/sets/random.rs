@@ -4,7 +4,7 @@ use quoris_resp::Writer;
 
 use crate::command::context::{ReadCx, WriteCx};
 use crate::command::effects::EventClass;
-use crate::command::growth::{MemoryGrowth, text_len};
+use crate::command::growth::MemoryGrowth;
 use crate::command::options;
 use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key};
 use crate::command::{Args, Command, Run};
@@ -59,7 +59,7 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         // not chosen yet, so the size is estimated from a random sample of as many members.
         let (mut sampler, len) = (rng.clone(), set.len());
         cx.check_pop_fits_budget(
-            (0..requested.min(len)).map(|_| text_len(set.member(sampler.below(len)))),
+            (0..requested.min(len)).map(|_| set.member(sampler.below(len)).len()),
         )?;
     }
     let encoding_limits = super::limits(cx);

@@ -2,7 +2,6 @@
 
 use quoris_resp::Writer;
 
-use crate::command::growth::text_len;
 use crate::commands::elements;
 use crate::error::{CommandError, Result};
 use crate::types::stream::{Entry, StreamId};
@@ -133,7 +132,7 @@ pub(super) fn write_entries<'a>(reply: &mut Writer<'_>, entries: impl Iterator<I
 
 /// Approximate bytes of the reply that [`write_entry`] writes.
 pub(super) fn entry_reply_bytes(entry: &Entry<'_>) -> usize {
-    32 + entry.pairs().map(|(field, value)| text_len(field) + text_len(value) + 16).sum::<usize>()
+    32 + entry.pairs().map(|(field, value)| field.len() + value.len() + 16).sum::<usize>()
 }
 
 #[cfg(test)]

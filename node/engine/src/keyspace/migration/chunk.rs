@@ -20,8 +20,8 @@ use alloc::vec::Vec;
 
 use crate::keyspace::Entry;
 use crate::keyspace::rdb::{
-    ChunkWriter, DATABASE, EXPIRY_MS, FREQUENCY, IDLE, NO_EVICT, StepLimit, chunk_type, save_entry,
-    save_length, save_string,
+    ChunkWriter, DATABASE, Dialect, EXPIRY_MS, FREQUENCY, IDLE, NO_EVICT, StepLimit, chunk_type,
+    save_entry_header, save_length, save_string, save_value,
 };
 use crate::keyspace::usage::{self, AccessClock};
 
@@ -75,7 +75,8 @@ impl<'p> ChunkBuilder<'p> {
         self.select(db);
         let start = self.bytes.len();
         self.push_access_metadata(entry);
-        save_entry(entry, self.bytes);
+        save_entry_header(entry, Dialect::Newest, self.bytes);
+        save_value(entry, self.bytes);
         self.bytes.len() - start
     }
 

@@ -94,8 +94,7 @@ impl ChunkWriter {
                 write_elements(set.len(), from, limit, out, |indexes, out| {
                     let len = set.len();
                     set.descend(len - indexes.end, len - indexes.start, |member, score| {
-                        out.string(member);
-                        out.bytes.extend_from_slice(&score.to_le_bytes());
+                        sorted_set::save_member(member, score, out);
                     });
                 })
             }
@@ -195,7 +194,7 @@ pub(crate) fn load_first_chunk(
         }
         kind::SORTED_SET => {
             let mut set = SortedSet::default();
-            sorted_set::load_member_list(kind, &mut set, input, builder)?;
+            sorted_set::load_members(kind, input.count()?, &mut set, input, builder)?;
             Ok(Value::SortedSet(Box::new(require_non_empty(set)?)))
         }
         _ => {
@@ -233,12 +232,10 @@ pub(crate) fn load_next_chunk(
             let hash = entry.collection_mut::<Hash>().ok_or(MISMATCH)?;
             if hash.is_listpack() { Err(MISMATCH) } else { load_hash(kind, hash, input) }
         }
-        kind::SORTED_SET => sorted_set::load_member_list(
-            kind,
-            entry.collection_mut::<SortedSet>().ok_or(MISMATCH)?,
-            input,
-            builder,
-        ),
+        kind::SORTED_SET => {
+            let set = entry.collection_mut::<SortedSet>().ok_or(MISMATCH)?;
+            sorted_set::load_members(kind, input.count()?, set, input, builder)
+        }
         _ => match entry.value_mut() {
             Some(ValueMut::Boxed(boxed)) if has_chunk_type(boxed, kind) => {
                 boxed.0.load_chunk(input)

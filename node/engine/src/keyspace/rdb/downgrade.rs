@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::{RdbError, dump_compatible, kind, restore, type_of};
-use crate::keyspace::{Collection as _, Content, Entry, KeyHasher, ValueBuilder, ValueRef};
+use crate::keyspace::{Collection as _, Content, Entry, ValueBuilder, ValueRef};
 use crate::types::Stream;
 
 /// A value in the format of Redis 7.0, and what that format cannot hold.
@@ -22,8 +22,7 @@ pub struct Downgraded {
 /// # Errors
 /// If the payload is invalid, or [`RdbError::Unsupported`] if the conversion would lose data.
 pub fn downgrade(payload: &[u8], limit: usize) -> Result<Downgraded, RdbError> {
-    let (loaded, _) =
-        restore(payload, &ValueBuilder::new(&KeyHasher::new([0; 16])), limit, usize::MAX)?;
+    let (loaded, _) = restore(payload, &ValueBuilder::default(), limit, usize::MAX)?;
     let entry = Entry::new(b"", Content::Owned(loaded.value), None);
     let had_producers = match entry.value() {
         ValueRef::Set(set) if set.earliest_ms().is_some() => {

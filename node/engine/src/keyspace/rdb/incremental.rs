@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use super::output::{Dialect, Output, SaveOptions};
 use super::save::{save_as, type_in_dialect};
-use super::{hash, kind, list, set, set_with_ttls};
+use super::{hash, kind, list, set, set_with_ttls, sorted_set};
 use crate::keyspace::boxed::Cursor;
 use crate::keyspace::{Entry, StringRef, ValueRef};
 use crate::types::{Encoding, List};
@@ -60,22 +60,14 @@ enum Stage {
     Start,
     /// Copying a string, from this offset.
     Bytes(usize),
-    /// Counting a list's nodes.
-    Counting(NodeCount),
+    /// Counting a list's nodes from element `next`. The count precedes them in the format.
+    Counting { next: usize, count: u64 },
     /// Writing a list's nodes, from this element.
     Nodes(usize),
     /// Writing a collection, from this element.
     Elements(usize),
     /// Writing a boxed value, from this position.
     Boxed(Cursor),
-}
-
-/// Progress of counting a list's nodes. The count precedes the nodes in the format.
-#[derive(Debug, Default)]
-struct NodeCount {
-    /// Index of the next element to examine.
-    next: usize,
-    count: u64,
 }
 
 impl IncrementalWriter {
@@ -91,7 +83,7 @@ impl IncrementalWriter {
         let next = match (entry.value(), stage) {
             (ValueRef::String(StringRef::Bytes(bytes)), stage) => write_string(bytes, &stage, out),
             (ValueRef::List(list), stage) if list.encoding() == Encoding::Quicklist => {
-                write_list(list, stage, out)
+                write_list(list, &stage, out)
             }
             (ValueRef::Boxed(boxed), stage) => {
                 let from = if let Stage::Boxed(cursor) = &stage { Some(cursor) } else { None };
@@ -118,18 +110,18 @@ fn write_string(bytes: &[u8], stage: &Stage, out: &mut Output<'_>) -> Option<Sta
     (end < bytes.len()).then_some(Stage::Bytes(end))
 }
 
-fn write_list(list: &List, stage: Stage, out: &mut Output<'_>) -> Option<Stage> {
-    let from = match stage {
+fn write_list(list: &List, stage: &Stage, out: &mut Output<'_>) -> Option<Stage> {
+    let from = match *stage {
         Stage::Nodes(from) => from,
-        Stage::Counting(nodes) if nodes.next >= list.len() => {
-            out.length(nodes.count);
+        Stage::Counting { next, count } if next >= list.len() => {
+            out.length(count);
             0
         }
-        Stage::Counting(nodes) => {
-            let (next, counted) = list::count_nodes(list, nodes.next, 8 * STEP_BYTES_MAX);
-            return Some(Stage::Counting(NodeCount { next, count: nodes.count + counted }));
+        Stage::Counting { next, count } => {
+            let (next, counted) = list::count_nodes(list, next, 8 * STEP_BYTES_MAX);
+            return Some(Stage::Counting { next, count: count + counted });
         }
-        _ => return Some(Stage::Counting(NodeCount::default())),
+        _ => return Some(Stage::Counting { next: 0, count: 0 }),
     };
     let next = list::save_nodes(list, from, STEP_BYTES_MAX, out);
     (next < list.len()).then_some(Stage::Nodes(next))
@@ -155,7 +147,7 @@ fn begin_elements(value: ValueRef<'_>, entry: &Entry, out: &mut Output<'_>) -> O
 
 fn write_elements(value: ValueRef<'_>, from: usize, out: &mut Output<'_>) -> Option<Stage> {
     let byte_limit = out.bytes.len() + STEP_BYTES_MAX;
-    let (mut next, len) = (from, len_of(value));
+    let (mut next, len) = (from, value.len());
     // Elements may be long, so few are written at a time. Seeking in a sorted set is not O(1).
     let stride = if matches!(value, ValueRef::SortedSet(_)) { 4 } else { 1 };
     while next < len.min(from + STEP_ELEMENTS_MAX) && out.bytes.len() < byte_limit {
@@ -169,8 +161,7 @@ fn write_elements(value: ValueRef<'_>, from: usize, out: &mut Output<'_>) -> Opt
             // Descending order, as in `save_value`.
             ValueRef::SortedSet(set) => set.descend(len - end, len - next, |member, score| {
                 if out.bytes.len() < byte_limit {
-                    out.string(member);
-                    out.bytes.extend_from_slice(&score.to_le_bytes());
+                    sorted_set::save_member(member, score, out);
                 } else {
                     end -= 1;
                 }
@@ -180,15 +171,6 @@ fn write_elements(value: ValueRef<'_>, from: usize, out: &mut Output<'_>) -> Opt
         next = end;
     }
     (next < len).then_some(Stage::Elements(next))
-}
-
-fn len_of(value: ValueRef<'_>) -> usize {
-    match value {
-        ValueRef::Set(set) => set.len(),
-        ValueRef::SortedSet(set) => set.len(),
-        ValueRef::Hash(hash) => hash.len(),
-        _ => 0,
-    }
 }
 
 #[cfg(test)]
@@ -216,7 +198,7 @@ mod tests {
             steps += 1;
         }
         assert!(steps > 2, "a large value takes several steps");
-        assert!(whole == incremental, "{:?}", entry.value().kind());
+        assert!(whole == incremental, "{:?}", entry.value().type_name());
     }
 
     #[test]

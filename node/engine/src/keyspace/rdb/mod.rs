@@ -81,7 +81,7 @@ mod zipmap;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::save::{save_entry, save_entry_header};
+pub(crate) use self::save::save_entry_header;
 pub(crate) use chunks::{
     ChunkWriter, chunk_type, load_first_chunk, load_next_chunk, load_string_chunk, needs_chunks,
 };
@@ -273,16 +273,8 @@ pub(crate) fn restore(
     }
 }
 
-/// Verifies a payload's footer and returns the bytes before it.
-///
-/// # Errors
-/// Returns [`RdbError::Version`] or [`RdbError::Checksum`] for an invalid footer.
-pub(crate) fn payload_body(payload: &[u8]) -> Result<&[u8], RdbError> {
-    parse_footer(payload).map(|(_, body)| body)
-}
-
 /// Verifies a payload's footer and returns its format and body.
-fn parse_footer(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
+pub(crate) fn parse_footer(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
     let Some((checksummed, checksum)) = payload.split_last_chunk::<8>() else {
         return Err(RdbError::Checksum);
     };

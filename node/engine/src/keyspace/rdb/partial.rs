@@ -11,7 +11,7 @@ use super::load::require_unique;
 use super::{RdbError, hash, kind, list, set_with_ttls, sorted_set};
 use crate::keyspace::boxed::Boxed;
 use crate::keyspace::{StringValue, Value, ValueBuilder};
-use crate::types::{Encoding, Hash, List, Set, SortedSet};
+use crate::types::Encoding;
 
 /// Shorter strings are decoded in one piece.
 const STRING_BYTES_MIN: u64 = 1 << 16;
@@ -25,18 +25,9 @@ pub(crate) struct PartialValue {
     kind: u8,
     /// Bytes of a string, nodes of a list, parts of a boxed value, or elements that are still to be read.
     remaining: u64,
-    content: Content,
-}
-
-#[derive(Debug)]
-enum Content {
-    String(Vec<u8>),
-    List(Box<List>),
-    Set(Box<Set>),
-    SetWithTtls { set: Box<Set>, earliest_ms: u64 },
-    Hash { hash: Box<Hash>, earliest_ms: u64 },
-    SortedSet(Box<SortedSet>),
-    Boxed(Boxed),
+    /// The base of the expiration times of fields or members.
+    earliest_ms: u64,
+    value: Value,
 }
 
 impl PartialValue {
@@ -52,25 +43,21 @@ impl PartialValue {
         if remaining < 2 || form != LengthForm::Plain {
             return None;
         }
-        let content = match kind {
+        let value = match kind {
             kind::STRING if remaining >= STRING_BYTES_MIN => {
                 let mut bytes = Vec::new();
                 bytes.try_reserve_exact(remaining.min(RESERVED_BYTES_MAX) as usize).ok()?;
-                Content::String(bytes)
+                Value::String(StringValue::Bytes(bytes))
             }
-            kind::LIST => Content::List(Box::new(builder.new_list(Encoding::Quicklist))),
-            kind::SET => Content::Set(Box::new(builder.new_set(Encoding::Hashtable))),
-            kind::SET_TTL => Content::SetWithTtls {
-                set: Box::new(builder.new_set(Encoding::Hashtable)),
-                earliest_ms,
-            },
+            kind::LIST => Value::List(Box::new(builder.new_list(Encoding::Quicklist))),
+            kind::SET | kind::SET_TTL => Value::Set(Box::new(builder.new_set(Encoding::Hashtable))),
             kind::HASH | kind::HASH_TTL => {
-                Content::Hash { hash: Box::new(builder.new_hash(Encoding::Hashtable)), earliest_ms }
+                Value::Hash(Box::new(builder.new_hash(Encoding::Hashtable)))
             }
-            kind::SORTED_SET => Content::SortedSet(Box::default()),
-            _ => Content::Boxed(Boxed::for_rdb_type(kind)?),
+            kind::SORTED_SET => Value::SortedSet(Box::default()),
+            _ => Boxed::for_rdb_type(kind)?.into_value(),
         };
-        Some(PartialValue { kind, remaining, content })
+        Some(PartialValue { kind, remaining, earliest_ms, value })
     }
 
     /// Reads the next element, and returns whether the value is complete.
@@ -84,23 +71,20 @@ impl PartialValue {
         builder: &ValueBuilder,
     ) -> Result<bool, RdbError> {
         let mut count = 1;
-        match &mut self.content {
-            Content::String(bytes) => {
+        match &mut self.value {
+            Value::String(StringValue::Integer(_)) => unreachable!("integers are small"),
+            Value::String(StringValue::Bytes(bytes)) => {
                 count = self.remaining.min(input.len().max(1) as u64);
                 bytes.extend_from_slice(input.take(count as usize)?);
             }
-            Content::List(list) => list::load_node(list, input)?,
-            Content::Set(set) => {
+            Value::List(list) => list::load_node(list, input)?,
+            Value::Set(set) if self.kind == kind::SET => {
                 require_unique(builder.set_insert(set, input.rdb_string()?.element()))?;
             }
-            Content::SetWithTtls { set, earliest_ms } => {
-                set_with_ttls::load_member(set, *earliest_ms, input, builder)?
-            }
-            Content::Hash { hash, earliest_ms } => {
-                hash::load_fields(self.kind, *earliest_ms, 1, hash, input)?;
-            }
-            Content::SortedSet(set) => sorted_set::load_members(self.kind, 1, set, input, builder)?,
-            Content::Boxed(boxed) => {
+            Value::Set(set) => set_with_ttls::load_member(set, self.earliest_ms, input, builder)?,
+            Value::Hash(hash) => hash::load_fields(self.kind, self.earliest_ms, 1, hash, input)?,
+            Value::SortedSet(set) => sorted_set::load_members(self.kind, 1, set, input, builder)?,
+            Value::Boxed(boxed) => {
                 let is_complete = boxed.0.load_part(self.kind, self.remaining, input)?;
                 self.remaining = self.remaining.saturating_sub(1);
                 return Ok(is_complete);
@@ -115,14 +99,9 @@ impl PartialValue {
     /// # Errors
     /// [`RdbError::Empty`] for a list whose nodes were all empty.
     pub(crate) fn finish(self) -> Result<Value, RdbError> {
-        Ok(match self.content {
-            Content::String(bytes) => Value::String(StringValue::Bytes(bytes)),
-            Content::List(list) if list.is_empty() => return Err(RdbError::Empty),
-            Content::List(list) => Value::List(list),
-            Content::Set(set) | Content::SetWithTtls { set, .. } => Value::Set(set),
-            Content::Hash { hash, .. } => Value::Hash(hash),
-            Content::SortedSet(set) => Value::SortedSet(set),
-            Content::Boxed(boxed) => boxed.into_value(),
-        })
+        match self.value {
+            Value::List(list) if list.is_empty() => Err(RdbError::Empty),
+            value => Ok(value),
+        }
     }
 }

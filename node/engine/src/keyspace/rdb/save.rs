@@ -73,12 +73,6 @@ fn save_string_value(string: StringRef<'_>, raw: bool, out: &mut Output<'_>) {
     }
 }
 
-/// Appends an entry: expiry, type, key and value.
-pub(crate) fn save_entry(entry: &Entry, out: &mut Vec<u8>) {
-    save_entry_header(entry, Dialect::Newest, out);
-    save_value(entry, out);
-}
-
 pub(crate) fn save_entry_header(entry: &Entry, dialect: Dialect, out: &mut Vec<u8>) {
     if let Some(at_ms) = entry.expire_at_ms() {
         out.push(EXPIRY_MS);

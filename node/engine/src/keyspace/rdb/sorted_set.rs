@@ -32,10 +32,12 @@ pub(super) fn save(set: &SortedSet, out: &mut Output<'_>) {
     }
     out.length(set.len() as u64);
     // Redis writes the last one first, because it is cheapest for it to load in that order.
-    set.descend(0, set.len(), |member, score| {
-        out.string(member);
-        out.bytes.extend_from_slice(&score.to_le_bytes());
-    });
+    set.descend(0, set.len(), |member, score| save_member(member, score, out));
+}
+
+pub(super) fn save_member(member: &[u8], score: f64, out: &mut Output<'_>) {
+    out.string(member);
+    out.bytes.extend_from_slice(&score.to_le_bytes());
 }
 
 /// The shortest text that reads back as the same double, negative zero included.
@@ -74,7 +76,7 @@ pub(super) fn load(
         }
         _ => {
             let mut set = SortedSet::default();
-            load_member_list(kind, &mut set, input, builder)?;
+            load_members(kind, input.count()?, &mut set, input, builder)?;
             set
         }
     };
@@ -128,16 +130,6 @@ fn score_of(element: Element<'_>) -> Result<f64, RdbError> {
 fn parse_score(text: &[u8]) -> Result<f64, RdbError> {
     let score = core::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
     score.filter(|score| !score.is_nan()).ok_or(BAD_SCORE)
-}
-
-/// Reads a count and that many members.
-pub(super) fn load_member_list(
-    kind: u8,
-    set: &mut SortedSet,
-    input: &mut Input<'_>,
-    builder: &ValueBuilder,
-) -> Result<(), RdbError> {
-    load_members(kind, input.count()?, set, input, builder)
 }
 
 /// Reads `count` members and scores into a large sorted set.

@@ -9,6 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::keyspace::{Content, KeyHasher, StringRef, StringValue, Value};
+use crate::types::End;
 use crate::types::stream::StreamId;
 use crate::types::{Element, Encoding, SortedSet};
 
@@ -67,7 +68,7 @@ fn collections_keep_their_order_and_encoding() {
     for encoding in [Encoding::Listpack, Encoding::Quicklist] {
         for count in [1, texts.len(), 5000] {
             let mut list = builder.new_list(encoding);
-            (0..count).for_each(|n| builder.list_push(&mut list, texts[n % texts.len()]));
+            (0..count).for_each(|n| list.push(End::Back, texts[n % texts.len()]));
             let restored = round_trip(&entry(Value::List(Box::new(list))));
             let crate::keyspace::ValueRef::List(list) = restored.value() else {
                 panic!("expected a list")

@@ -53,10 +53,7 @@ impl<'a> Fields<'a> {
 
     #[inline]
     fn expired_len(self) -> usize {
-        match &self.hash.repr {
-            Repr::Listpack(_) | Repr::Table(_) => 0,
-            Repr::Timed(timed) => timed.count_expired(self.now_ms, usize::MAX),
-        }
+        self.hash.expired_len(self.now_ms, usize::MAX)
     }
 
     #[inline]

@@ -354,13 +354,13 @@ impl Hash {
     /// Reverts to a plain table once a large hash has no TTLs left. A listpack keeps its encoding,
     /// as in Redis.
     fn drop_unused_expiry_index(&mut self) {
-        if !matches!(&self.repr, Repr::Timed(timed) if timed.is_plain_table()) {
-            return;
+        if let Repr::Timed(timed) = &mut self.repr
+            && let TimedHash::Table(timed) = &mut **timed
+            && timed.expiry_index.is_empty()
+        {
+            let table = core::mem::replace(&mut timed.table, Table::new([0; 16]));
+            self.repr = Repr::Table(Box::new(table));
         }
-        self.repr = match core::mem::take(&mut self.repr) {
-            Repr::Timed(timed) => Repr::Table(Box::new(timed.into_table())),
-            other => other,
-        };
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -81,12 +81,12 @@ impl TimedHash {
         match self {
             TimedHash::Listpack(entries) => {
                 let Some(range) = entries.find(field) else {
-                    insert_sorted(entries, field, value, new_deadline(expiry, None));
+                    insert_sorted(entries, field, value, expiry.at_ms());
                     return true;
                 };
                 let [_, _, old] = entries.decode(range.clone());
                 let (old, offset) = (deadline_of(old), range.start);
-                let new = new_deadline(expiry, old);
+                let new = if expiry == Expiry::Keep { old } else { expiry.at_ms() };
                 entries.remove(range);
                 if new == old {
                     insert_at_offset(entries, offset, field, value, new);
@@ -103,7 +103,7 @@ impl TimedHash {
                     None => table.push(&[*field, *value]),
                 }
                 if expiry != Expiry::Keep {
-                    expiry_index.set(position, new_deadline(expiry, None));
+                    expiry_index.set(position, expiry.at_ms());
                 }
                 found.is_none()
             }
@@ -216,19 +216,6 @@ impl TimedHash {
         }
     }
 
-    /// Returns whether this is a table in which no field has a TTL.
-    pub fn is_plain_table(&self) -> bool {
-        matches!(self, TimedHash::Table(timed) if timed.expiry_index.is_empty())
-    }
-
-    /// Returns the table and drops the TTLs. Panics on a listpack.
-    pub fn into_table(self) -> Table<2> {
-        match self {
-            TimedHash::Table(timed) => timed.table,
-            TimedHash::Listpack(_) => unreachable!("a listpack hash has no table"),
-        }
-    }
-
     pub fn convert_to_hashtable(&mut self, seed: [u8; 16]) {
         let TimedHash::Listpack(entries) = self else { return };
         let mut timed =
@@ -273,14 +260,6 @@ pub(super) fn deadline_of(element: Element<'_>) -> Option<u64> {
     match element {
         Element::Integer(at_ms @ 1..) => Some(at_ms as u64),
         _ => None,
-    }
-}
-
-fn new_deadline(expiry: Expiry, old: Option<u64>) -> Option<u64> {
-    match expiry {
-        Expiry::Clear => None,
-        Expiry::Keep => old,
-        Expiry::At(at_ms) => Some(at_ms),
     }
 }
 

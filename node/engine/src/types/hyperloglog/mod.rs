@@ -27,7 +27,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 pub use self_test::self_test;
-pub use sparse::Runs;
+pub use sparse::Run;
 
 /// How many registers there are.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
@@ -81,8 +81,8 @@ impl<'a> HyperLogLogRef<'a> {
     }
 
     /// Iterates over the runs of a sparse sketch.
-    pub fn runs(self) -> Runs<'a> {
-        Runs::new(&self.bytes[HEADER_BYTES..])
+    pub fn runs(self) -> impl Iterator<Item = Result<Run, Corrupted>> {
+        sparse::runs(&self.bytes[HEADER_BYTES..])
     }
 
     /// Returns the estimated cardinality, from the cache unless that is stale.

@@ -49,35 +49,19 @@ impl Run {
 }
 
 /// Iterates over the runs of sparse registers. Stops after the first error.
-#[derive(Clone, Debug)]
-pub struct Runs<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> Runs<'a> {
-    pub(super) fn new(registers: &'a [u8]) -> Self {
-        Runs { rest: registers }
-    }
-}
-
-impl Iterator for Runs<'_> {
-    type Item = Result<Run, Corrupted>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.rest.is_empty() {
-            return None;
-        }
-        let run = Run::decode(self.rest);
-        self.rest = run.map_or(&[], |run| &self.rest[run.bytes..]);
+pub(super) fn runs(mut rest: &[u8]) -> impl Iterator<Item = Result<Run, Corrupted>> {
+    core::iter::from_fn(move || {
+        let run = (!rest.is_empty()).then(|| Run::decode(rest))?;
+        rest = run.map_or(&[], |run| &rest[run.bytes..]);
         Some(run)
-    }
+    })
 }
 
 /// Calls `visit` with each run and its first register. Fails unless the runs cover exactly all
 /// registers.
 fn for_each_run(registers: &[u8], mut visit: impl FnMut(usize, Run)) -> Result<(), Corrupted> {
     let mut first_register = 0;
-    for run in Runs::new(registers) {
+    for run in runs(registers) {
         let run = run?;
         if first_register + run.len > REGISTERS {
             return Err(Corrupted);
@@ -133,8 +117,15 @@ pub(super) fn raise(
     if value > VALUE_MAX {
         return Ok(RaiseOutcome::DoesNotFit);
     }
-    let RunLocation { offset, previous_offset: previous, first_register: first, run } =
-        find_run(bytes, start, index)?;
+    // The byte offsets of the run that holds the register and of the one before it.
+    let (mut offset, mut previous) = (start, start);
+    let (mut first, mut run) = (0, Run::decode(&bytes[start..])?);
+    while index >= first + run.len {
+        previous = offset;
+        offset += run.bytes;
+        first += run.len;
+        run = Run::decode(&bytes[offset..])?;
+    }
     if run.value >= value {
         return Ok(RaiseOutcome::Unchanged);
     }
@@ -148,29 +139,6 @@ pub(super) fn raise(
     bytes.splice(offset..offset + run.bytes, replacement.as_slice().iter().copied());
     merge_runs(bytes, previous);
     Ok(RaiseOutcome::Changed)
-}
-
-/// The run that holds a register.
-struct RunLocation {
-    /// Byte offset of the run.
-    offset: usize,
-    /// Byte offset of the previous run, or `offset` for the first.
-    previous_offset: usize,
-    first_register: usize,
-    run: Run,
-}
-
-fn find_run(bytes: &[u8], start: usize, index: usize) -> Result<RunLocation, Corrupted> {
-    let (mut offset, mut previous, mut first_register) = (start, start, 0);
-    loop {
-        let run = Run::decode(&bytes[offset..])?;
-        if index < first_register + run.len {
-            return Ok(RunLocation { offset, previous_offset: previous, first_register, run });
-        }
-        previous = offset;
-        offset += run.bytes;
-        first_register += run.len;
-    }
 }
 
 /// Merges adjacent runs with the same value, starting at byte `offset`.

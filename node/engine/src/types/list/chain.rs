@@ -245,7 +245,7 @@ impl Chain {
     /// Removes empty chunks and merges all small neighbors.
     fn merge_all(&mut self) -> RemovedChunks {
         let mut empty = RemovedChunks::default();
-        for chunk in core::mem::take(&mut self.chunks) {
+        for chunk in core::mem::take(&mut self.chunks).into_chunks() {
             match self.chunks.back_mut() {
                 _ if chunk.len() == 0 => {
                     empty.byte_len += chunk.heap_bytes();

@@ -101,6 +101,10 @@ impl Directory {
         self.blocks.iter().flatten().map(|chunk| &**chunk)
     }
 
+    pub fn into_chunks(self) -> impl Iterator<Item = Chunk> {
+        self.blocks.into_iter().flatten().map(Arc::unwrap_or_clone)
+    }
+
     /// Returns the bytes of the chunks that are shared with a clone.
     pub fn shared_bytes(&self) -> usize {
         let shared = self.blocks.iter().flatten().filter(|chunk| !chunk.is_unique());
@@ -195,17 +199,6 @@ impl FromIterator<Chunk> for Directory {
         let mut directory = Directory::default();
         chunks.into_iter().for_each(|chunk| directory.push_back(chunk));
         directory
-    }
-}
-
-type Flattened = core::iter::Flatten<alloc::collections::vec_deque::IntoIter<VecDeque<Arc<Chunk>>>>;
-
-impl IntoIterator for Directory {
-    type Item = Chunk;
-    type IntoIter = core::iter::Map<Flattened, fn(Arc<Chunk>) -> Chunk>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.blocks.into_iter().flatten().map(Arc::unwrap_or_clone)
     }
 }
 

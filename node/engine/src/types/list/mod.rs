@@ -33,37 +33,31 @@ const SAFETY_LIMIT_BYTES: usize = 8192;
 
 /// The threshold between the listpack and quicklist encodings.
 #[derive(Clone, Copy, Debug)]
-pub struct ListLimits {
-    limit: SizeLimit,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum SizeLimit {
+pub enum ListLimits {
     Bytes(usize),
     Elements(usize),
 }
 
 impl ListLimits {
     pub fn new(settings: &Settings) -> Self {
-        let limit = match settings.list_node_size {
-            size @ 0.. => SizeLimit::Elements((size as usize).max(1)),
-            class => SizeLimit::Bytes(2048 << class.unsigned_abs().min(5)),
-        };
-        ListLimits { limit }
+        match settings.list_node_size {
+            size @ 0.. => Self::Elements((size as usize).max(1)),
+            class => Self::Bytes(2048 << class.unsigned_abs().min(5)),
+        }
     }
 
     fn are_exceeded_by(self, bytes: usize, elements: usize) -> bool {
-        match self.limit {
-            SizeLimit::Bytes(limit) => bytes > limit,
-            SizeLimit::Elements(limit) => bytes > SAFETY_LIMIT_BYTES || elements > limit,
+        match self {
+            Self::Bytes(limit) => bytes > limit,
+            Self::Elements(limit) => bytes > SAFETY_LIMIT_BYTES || elements > limit,
         }
     }
 
     /// Returns whether a quicklist is small enough to convert back to a listpack.
     fn allow_listpack(self, bytes: usize, elements: usize) -> bool {
-        match self.limit {
-            SizeLimit::Bytes(limit) => bytes <= limit / 2,
-            SizeLimit::Elements(limit) => elements <= limit / 2,
+        match self {
+            Self::Bytes(limit) => bytes <= limit / 2,
+            Self::Elements(limit) => elements <= limit / 2,
         }
     }
 }
@@ -167,15 +161,7 @@ impl List {
     /// Iterates over the listpack-encoded elements from `index` on, in runs of arbitrary length.
     /// Yields the bytes and element count of each run.
     pub fn packed_runs(&self, index: usize) -> impl Iterator<Item = (&[u8], usize)> {
-        let position = match &self.repr {
-            Repr::Quicklist(chain) if index < chain.len() => chain.seek(index),
-            _ => ChainPosition { chunk: 0, index: index.min(self.len()) },
-        };
-        let mut start_index = Some(position.index);
-        self.chunks().skip(position.chunk).map(move |chunk| {
-            let first = start_index.take().unwrap_or(0);
-            (chunk.packed(first), chunk.len() - first)
-        })
+        self.chunks_from(index).map(|(chunk, first)| (chunk.packed(first), chunk.len() - first))
     }
 
     pub fn get(&self, index: usize) -> Option<Element<'_>> {
@@ -236,17 +222,10 @@ impl List {
 
     /// Iterates over up to `count` elements starting at `index`.
     pub fn range(&self, index: usize, count: usize) -> impl Iterator<Item = Element<'_>> {
-        let position = match &self.repr {
-            Repr::Quicklist(chain) if index < chain.len() => chain.seek(index),
-            _ => ChainPosition { chunk: 0, index: index.min(self.len()) },
-        };
         let count = count.min(self.len().saturating_sub(index));
-        let mut start_index = Some(position.index);
-        let elements = self.chunks().skip(position.chunk).flat_map(move |chunk| {
-            let first = start_index.take().unwrap_or(0);
-            chunk.offsets(first).map(|offset| chunk.read(offset))
-        });
-        elements.take(count)
+        self.chunks_from(index)
+            .flat_map(|(chunk, first)| chunk.offsets(first).map(|offset| chunk.read(offset)))
+            .take(count)
     }
 
     /// All elements from the last to the first.
@@ -310,6 +289,15 @@ impl List {
             Repr::Listpack(chunk) => chunk.byte_len(),
             Repr::Quicklist(chain) => chain.byte_len(),
         }
+    }
+
+    /// Iterates over the chunks from element `index` on, each with its first index in that range.
+    fn chunks_from(&self, index: usize) -> impl Iterator<Item = (&Chunk, usize)> {
+        let ChainPosition { chunk, mut index } = match &self.repr {
+            Repr::Quicklist(chain) if index < chain.len() => chain.seek(index),
+            _ => ChainPosition { chunk: 0, index: index.min(self.len()) },
+        };
+        self.chunks().skip(chunk).map(move |chunk| (chunk, core::mem::take(&mut index)))
     }
 
     fn chunks(&self) -> impl DoubleEndedIterator<Item = &Chunk> {

@@ -48,6 +48,14 @@ impl<'a> Element<'a> {
         self.with_bytes(<[u8]>::len)
     }
 
+    /// The value, if the text is an integer in canonical form.
+    pub fn as_integer(self) -> Option<i64> {
+        match self {
+            Element::Integer(value) => Some(value),
+            Element::Bytes(bytes) => quoris_resp::parse_i64(bytes),
+        }
+    }
+
     pub fn to_vec(self) -> Vec<u8> {
         self.with_bytes(<[u8]>::to_vec)
     }

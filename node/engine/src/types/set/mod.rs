@@ -153,10 +153,7 @@ impl Set {
         if let Repr::Table(set_table) = &mut self.repr
             && set_table.encoding == Encoding::Hashtable
         {
-            let encoded = Encoded::new(member);
-            let Err(hash) = set_table.table.locate(&encoded) else { return false };
-            set_table.table.push_hashed(hash, &[encoded]);
-            return true;
+            return set_table.table.append(&[Encoded::new(member)]);
         }
         if self.contains_element(member) {
             return false;

@@ -11,7 +11,6 @@
 //! large representation first.
 
 use alloc::vec::Vec;
-use core::cmp::Ordering;
 
 use super::tree::SortKey;
 use crate::types::packed::buffer;
@@ -34,8 +33,14 @@ impl Compact {
     }
 
     /// The elements in ascending order.
-    pub fn iter(&self) -> Elements<'_> {
-        Elements { rest: &self.bytes }
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], f64)> {
+        let mut unread = &self.bytes[..];
+        core::iter::from_fn(move || {
+            let ([score @ .., length], rest) = unread.split_first_chunk::<HEADER_BYTES>()?;
+            let (member, rest) = rest.split_at(*length as usize);
+            unread = rest;
+            Some((member, f64::from_le_bytes(*score)))
+        })
     }
 
     /// The elements from `rank` down to the least.
@@ -53,7 +58,7 @@ impl Compact {
     pub fn insert(&mut self, sort_key: &SortKey<'_>) {
         let mut offset = 0;
         for (member, score) in self.iter() {
-            if compare(member, score, sort_key) == Ordering::Greater {
+            if (score, member) > (sort_key.score, sort_key.member) {
                 break;
             }
             offset += HEADER_BYTES + member.len();
@@ -85,17 +90,14 @@ impl Compact {
 
     /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        let mut offset = 0;
-        for (found, score) in self.iter() {
-            let end = offset + HEADER_BYTES + found.len();
-            if found == member {
-                self.bytes.drain(offset..end);
-                self.len -= 1;
-                return Some(score);
-            }
-            offset = end;
-        }
-        None
+        let mut end = 0;
+        let (_, score) = self.iter().find(|(found, _)| {
+            end += HEADER_BYTES + found.len();
+            *found == member
+        })?;
+        self.bytes.drain(end - HEADER_BYTES - member.len()..end);
+        self.len -= 1;
+        Some(score)
     }
 
     /// Removes the elements of ranks `first..end`.
@@ -114,30 +116,5 @@ impl Compact {
 
     pub fn memory_bytes(&self) -> usize {
         size_of::<Compact>() + self.bytes.capacity()
-    }
-}
-
-fn compare(member: &[u8], score: f64, sort_key: &SortKey<'_>) -> Ordering {
-    score
-        .partial_cmp(&sort_key.score)
-        .expect("a score is never NaN")
-        .then_with(|| member.cmp(sort_key.member))
-}
-
-/// The elements of a small sorted set.
-#[derive(Clone, Debug)]
-pub struct Elements<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> Iterator for Elements<'a> {
-    type Item = (&'a [u8], f64);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let (score, rest) = self.rest.split_first_chunk::<8>()?;
-        let (length, rest) = rest.split_first().expect("a length follows each score");
-        let (member, rest) = rest.split_at(*length as usize);
-        self.rest = rest;
-        Some((member, f64::from_le_bytes(*score)))
     }
 }

@@ -4,7 +4,8 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::members::Members;
-use super::tree::{self, Node, SortKey, Tree};
+use super::tree::{self, SortKey, Tree};
+use super::{RemovedMembers, Repr};
 use crate::types::KeyHasher;
 
 /// A set that shrinks from a much larger size to at most this many members is rebuilt to release
@@ -15,22 +16,6 @@ const REBUILD_LEN_MAX: usize = 256;
 pub struct LargeSortedSet {
     pub members: Members,
     pub tree: Tree,
-}
-
-/// Allocations that became unused when members were removed.
-#[derive(Debug, Default)]
-pub struct PendingFree {
-    /// Removed tree nodes.
-    _nodes: Vec<Node>,
-    /// The old storage, if the set was rebuilt.
-    _old_storage: Option<Box<LargeSortedSet>>,
-    allocations: usize,
-}
-
-impl PendingFree {
-    pub fn allocation_count(&self) -> usize {
-        self.allocations
-    }
 }
 
 impl LargeSortedSet {
@@ -73,7 +58,7 @@ impl LargeSortedSet {
     }
 
     /// Removes the members of ranks `first..end`. At least one member must remain.
-    pub fn remove_ranks(&mut self, first: usize, end: usize) -> PendingFree {
+    pub fn remove_ranks(&mut self, first: usize, end: usize) -> RemovedMembers {
         let count = end - first;
         let ids: Vec<_> = self.tree.ascend(first).take(count).map(|element| element.id).collect();
         let nodes = self.tree.remove_ranks(first, end);
@@ -82,7 +67,12 @@ impl LargeSortedSet {
         let tree_allocations = if nodes.is_empty() { 0 } else { tree::allocation_count(count) };
         let allocations =
             tree_allocations + old_storage.as_ref().map_or(0, |large| large.allocation_count());
-        PendingFree { _nodes: nodes, _old_storage: old_storage, allocations }
+        RemovedMembers {
+            len: count,
+            allocations,
+            _nodes: nodes,
+            _storage: old_storage.map(Repr::Large),
+        }
     }
 
     /// Rebuilds the set if it has shrunk far below its peak size, and returns the old storage.

@@ -16,7 +16,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use compact::{Compact, MEMBER_BYTES_MAX};
-use large::{LargeSortedSet, PendingFree};
+use large::LargeSortedSet;
 use members::{MemberId, Members};
 use tree::{Element, SortKey};
 
@@ -70,9 +70,10 @@ enum Repr {
 #[must_use = "dropping these may be slow; pass them to WriteCx::discard"]
 pub struct RemovedMembers {
     len: usize,
-    freed: PendingFree,
-    /// The whole set, if all members were removed.
-    whole_set: Option<SortedSet>,
+    allocations: usize,
+    _nodes: Vec<tree::Node>,
+    /// The old storage, if the set was emptied or rebuilt.
+    _storage: Option<Repr>,
 }
 
 impl RemovedMembers {
@@ -87,8 +88,7 @@ impl RemovedMembers {
 
 impl LazyFreeable for RemovedMembers {
     fn allocation_count(&self) -> usize {
-        self.freed.allocation_count()
-            + self.whole_set.as_ref().map_or(0, SortedSet::allocation_count)
+        self.allocations
     }
 }
 
@@ -246,16 +246,9 @@ impl SortedSet {
         if self.is_listpack() || score_at(0) == score_at(self.len().saturating_sub(1)) {
             return self.partition_point(|member, _| is_before(member));
         }
-        let (mut first, mut end) = (0, self.len());
-        while first < end {
-            let middle = first.midpoint(end);
-            if self.get_by_rank(middle).is_some_and(|(member, _)| is_before(member)) {
-                first = middle + 1;
-            } else {
-                end = middle;
-            }
-        }
-        first
+        tree::binary_search(0, self.len(), |rank| {
+            self.get_by_rank(rank).is_some_and(|(member, _)| is_before(member))
+        })
     }
 
     /// Calls `visit` with the members of ranks `first..end`, ascending.
@@ -331,18 +324,17 @@ impl SortedSet {
 
     /// Removes and returns the members of ranks `first..end`, which must be in bounds.
     pub fn remove_ranks(&mut self, first: usize, end: usize) -> RemovedMembers {
-        let mut removed = RemovedMembers::default();
         if first >= end {
-            return removed;
+            return RemovedMembers::default();
         }
-        removed.len = end - first;
+        let removed = RemovedMembers { len: end - first, ..RemovedMembers::default() };
         if removed.len == self.len() {
-            removed.whole_set = Some(core::mem::take(self));
-            return removed;
+            let (allocations, storage) = (self.allocation_count(), core::mem::take(self).repr);
+            return RemovedMembers { allocations, _storage: Some(storage), ..removed };
         }
         match &mut self.repr {
             Repr::Compact(compact) => compact.remove_ranks(first, end),
-            Repr::Large(large) => removed.freed = large.remove_ranks(first, end),
+            Repr::Large(large) => return large.remove_ranks(first, end),
         }
         removed
     }

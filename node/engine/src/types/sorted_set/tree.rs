@@ -89,17 +89,7 @@ impl Leaf {
     /// Returns the index of the first element that is not less than `key`.
     fn lower_bound(&self, key: &SortKey<'_>, members: &Members) -> usize {
         let below = self.scores[..self.len].partition_point(|score| *score < key.score);
-        let mut index = below;
-        let mut end = self.len;
-        while index < end {
-            let middle = index.midpoint(end);
-            if compare(&self.element(middle), key, members) == Ordering::Less {
-                index = middle + 1;
-            } else {
-                end = middle;
-            }
-        }
-        index
+        binary_search(below, self.len, |index| compare(&self.element(index), key, members).is_lt())
     }
 
     fn insert(&mut self, index: usize, element: Element) {
@@ -108,10 +98,6 @@ impl Leaf {
         self.scores[index] = element.score;
         self.ids[index] = element.id;
         self.len += 1;
-    }
-
-    fn remove(&mut self, index: usize) {
-        self.remove_between(index, index + 1);
     }
 
     fn remove_between(&mut self, first: usize, end: usize) {
@@ -337,16 +323,7 @@ impl Tree {
         loop {
             match node {
                 Node::Leaf(leaf) => {
-                    let (mut index, mut end) = (0, leaf.len);
-                    while index < end {
-                        let middle = index.midpoint(end);
-                        if is_before(&leaf.element(middle)) {
-                            index = middle + 1;
-                        } else {
-                            end = middle;
-                        }
-                    }
-                    return rank + index;
+                    return rank + binary_search(0, leaf.len, |at| is_before(&leaf.element(at)));
                 }
                 Node::Inner(inner) => {
                     let after = inner.children.partition_point(|child| is_before(&child.min));
@@ -364,15 +341,15 @@ impl Tree {
     }
 
     /// The elements from `rank` on, ascending.
-    pub fn ascend(&self, rank: usize) -> Ascend<'_> {
-        let mut iter = Ascend { path: Vec::new(), leaf: None };
+    pub fn ascend(&self, rank: usize) -> Cursor<'_, false> {
+        let mut iter = Cursor { path: Vec::new(), leaf: None };
         iter.seek(&self.root, rank);
         iter
     }
 
     /// The elements from `rank` down, descending; nothing if `rank` is beyond the end.
-    pub fn descend(&self, rank: usize) -> Descend<'_> {
-        let mut iter = Descend { path: Vec::new(), leaf: None };
+    pub fn descend(&self, rank: usize) -> Cursor<'_, true> {
+        let mut iter = Cursor { path: Vec::new(), leaf: None };
         if rank < self.len() {
             iter.seek(&self.root, rank);
         }
@@ -390,12 +367,26 @@ pub fn allocation_count(elements: usize) -> usize {
     1 + elements / (LEAF_MAX / 2)
 }
 
+/// Returns the first index in `first..end` for which `is_before` is false, or `end`.
+#[inline]
+pub fn binary_search(
+    mut first: usize,
+    mut end: usize,
+    mut is_before: impl FnMut(usize) -> bool,
+) -> usize {
+    while first < end {
+        let middle = first.midpoint(end);
+        if is_before(middle) { first = middle + 1 } else { end = middle }
+    }
+    first
+}
+
 fn remove_from(node: &mut Node, key: &SortKey<'_>, members: &Members) {
     match node {
         Node::Leaf(leaf) => {
             let index = leaf.lower_bound(key, members);
             assert!(index < leaf.len, "the element to remove must be present");
-            Arc::make_mut(leaf).remove(index);
+            Arc::make_mut(leaf).remove_between(index, index + 1);
         }
         Node::Inner(inner) => {
             let inner = Arc::make_mut(inner);
@@ -420,20 +411,20 @@ fn compare(element: &Element, key: &SortKey<'_>, members: &Members) -> Ordering 
     }
 }
 
-/// Elements in ascending order.
-pub struct Ascend<'t> {
+/// Iterates over the elements in ascending or descending order.
+pub struct Cursor<'t, const IS_REVERSED: bool> {
     /// The siblings still to visit at each level from the root down.
     path: Vec<core::slice::Iter<'t, Child>>,
-    /// The current leaf, and the index of its next element.
+    /// The current leaf, and the boundary between its visited and remaining elements.
     leaf: Option<(&'t Leaf, usize)>,
 }
 
-impl<'t> Ascend<'t> {
+impl<'t, const IS_REVERSED: bool> Cursor<'t, IS_REVERSED> {
     fn seek(&mut self, mut node: &'t Node, mut rank: usize) {
         loop {
             match node {
                 Node::Leaf(leaf) => {
-                    self.leaf = Some((leaf, rank));
+                    self.leaf = Some((leaf, rank + usize::from(IS_REVERSED)));
                     return;
                 }
                 Node::Inner(inner) => {
@@ -442,7 +433,8 @@ impl<'t> Ascend<'t> {
                         rank -= inner.children[index].count;
                         index += 1;
                     }
-                    self.path.push(inner.children[index + 1..].iter());
+                    let (before, after) = (&inner.children[..index], &inner.children[index + 1..]);
+                    self.path.push(if IS_REVERSED { before } else { after }.iter());
                     node = &inner.children[index].node;
                 }
             }
@@ -450,7 +442,7 @@ impl<'t> Ascend<'t> {
     }
 }
 
-impl Iterator for Ascend<'_> {
+impl Iterator for Cursor<'_, false> {
     type Item = Element;
 
     fn next(&mut self) -> Option<Element> {
@@ -472,37 +464,7 @@ impl Iterator for Ascend<'_> {
     }
 }
 
-/// Elements in descending order.
-pub struct Descend<'t> {
-    /// The siblings still to visit at each level from the root down.
-    path: Vec<core::slice::Iter<'t, Child>>,
-    /// A leaf, and how many of its elements are still to come.
-    leaf: Option<(&'t Leaf, usize)>,
-}
-
-impl<'t> Descend<'t> {
-    fn seek(&mut self, mut node: &'t Node, mut rank: usize) {
-        loop {
-            match node {
-                Node::Leaf(leaf) => {
-                    self.leaf = Some((leaf, rank + 1));
-                    return;
-                }
-                Node::Inner(inner) => {
-                    let mut index = 0;
-                    while rank >= inner.children[index].count {
-                        rank -= inner.children[index].count;
-                        index += 1;
-                    }
-                    self.path.push(inner.children[..index].iter());
-                    node = &inner.children[index].node;
-                }
-            }
-        }
-    }
-}
-
-impl Iterator for Descend<'_> {
+impl Iterator for Cursor<'_, true> {
     type Item = Element;
 
     fn next(&mut self) -> Option<Element> {

@@ -32,7 +32,7 @@ const SAME_FIELDS: u8 = 2;
 const LISTPACK_OVERHEAD_BYTES: u64 = 7;
 
 /// Consecutive entries of a stream.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Node {
     bytes: Vec<u8>,
     /// Size of the equivalent listpack's elements, excluding the two entry counts.
@@ -52,13 +52,7 @@ impl Node {
             listpack += push_element(field, &mut bytes);
         }
         let entries_offset = bytes.len() as u32;
-        Node {
-            bytes,
-            listpack_element_bytes: listpack,
-            entries_offset,
-            live_count: 0,
-            deleted_count: 0,
-        }
+        Node { bytes, listpack_element_bytes: listpack, entries_offset, ..Node::default() }
     }
 
     /// Returns the number of entries that are not deleted.
@@ -94,7 +88,8 @@ impl Node {
 
     pub fn master_fields(&self) -> impl ExactSizeIterator<Item = Element<'_>> {
         let (count, offset) = varint::read(&self.bytes, 0);
-        Elements { rest: &self.bytes[offset..], remaining: count as usize }
+        let mut rest = &self.bytes[offset..];
+        (0..count as usize).map(move |_| take_element(&mut rest))
     }
 
     /// All entries, deleted ones too, of the node whose master has this id.
@@ -294,27 +289,6 @@ impl<'a> Iterator for Pairs<'a> {
 }
 
 impl ExactSizeIterator for Pairs<'_> {}
-
-/// Iterates over consecutive encoded elements.
-struct Elements<'a> {
-    rest: &'a [u8],
-    remaining: usize,
-}
-
-impl<'a> Iterator for Elements<'a> {
-    type Item = Element<'a>;
-
-    fn next(&mut self) -> Option<Element<'a>> {
-        self.remaining = self.remaining.checked_sub(1)?;
-        Some(take_element(&mut self.rest))
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.remaining, Some(self.remaining))
-    }
-}
-
-impl ExactSizeIterator for Elements<'_> {}
 
 #[inline]
 fn take_element<'a>(rest: &mut &'a [u8]) -> Element<'a> {

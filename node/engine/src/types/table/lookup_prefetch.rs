@@ -14,20 +14,19 @@ pub(crate) struct LookupPrefetch<'t> {
     record_number: usize,
 }
 
-impl<'t> LookupPrefetch<'t> {
-    /// Prefetches the index part. The table header should already be cached.
+impl<const WIDTH: usize> Table<WIDTH> {
+    /// Starts a lookup by prefetching its index part. The table header should already be cached.
     #[inline]
-    pub(super) fn new<const WIDTH: usize>(
-        table: &'t Table<WIDTH>,
-        key: &Encoded<'_>,
-    ) -> LookupPrefetch<'t> {
-        let Table { hasher, index, records } = table;
+    pub fn begin_lookup(&self, key: &Encoded<'_>) -> LookupPrefetch<'_> {
+        let Table { hasher, index, records } = self;
         let hash = hasher.hash_key(key);
         index.prefetch_part(hash);
         records.prefetch();
         LookupPrefetch { index, records, hash, record_number: records.len() }
     }
+}
 
+impl LookupPrefetch<'_> {
     /// Probes the index and prefetches the record's segment pointer.
     #[inline]
     pub fn probe_index(&mut self) {

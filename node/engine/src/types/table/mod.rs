@@ -128,12 +128,6 @@ impl<const WIDTH: usize> Table<WIDTH> {
         self.index.shrink(|number| hasher.hash_record(records.get(number as usize)));
     }
 
-    /// Starts prefetching a lookup of `key`.
-    #[inline]
-    pub fn begin_lookup(&self, key: &Encoded<'_>) -> LookupPrefetch<'_> {
-        LookupPrefetch::new(self, key)
-    }
-
     pub fn iter(&self) -> impl Iterator<Item = [Element<'_>; WIDTH]> {
         self.records.iter().map(decode_entry)
     }
