@@ -57,9 +57,7 @@ pub use layout::Entry;
 pub(crate) use layout::string_capacity;
 pub(crate) use rank::{EvictionRank, age_and_retain_candidates};
 pub(crate) use sample::KeyRun;
-pub use value::{
-    Collection, Content, StringRef, StringValue, Value, ValueKind, ValueMut, ValueRef,
-};
+pub use value::{Collection, Content, StringRef, StringValue, Value, ValueMut, ValueRef};
 pub use value_builder::ValueBuilder;
 
 use alloc::sync::Arc;
@@ -199,7 +197,6 @@ impl Keyspace {
         self.databases[db as usize].insert(key, entry, &self.hasher)
     }
 
-    /// Removes an entry and returns it.
     pub fn remove(&mut self, db: u16, key: &Key<'_>) -> Option<Entry> {
         self.databases[db as usize].remove(key, &self.hasher)
     }

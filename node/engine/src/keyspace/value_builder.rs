@@ -23,6 +23,13 @@ pub struct ValueBuilder {
     zset_skiplist: SortedSetLimits,
 }
 
+/// For values that are dropped after decoding, so that the hash seed is irrelevant.
+impl Default for ValueBuilder {
+    fn default() -> Self {
+        Self::new(&KeyHasher::new([0; 16]))
+    }
+}
+
 impl ValueBuilder {
     /// Creates a builder whose collections hash their members with `hasher`.
     pub fn new(hasher: &KeyHasher) -> Self {
@@ -46,7 +53,6 @@ impl ValueBuilder {
         }
     }
 
-    /// Creates an empty list with this encoding.
     pub fn new_list(&self, encoding: Encoding) -> List {
         let mut list = List::default();
         if encoding == Encoding::Quicklist {
@@ -60,12 +66,6 @@ impl ValueBuilder {
         self.zset_listpack.hasher.hash(bytes)
     }
 
-    /// Appends to a list.
-    pub fn list_push(&self, list: &mut List, text: &[u8]) {
-        list.push(End::Back, text);
-    }
-
-    /// Creates an empty set with this encoding.
     pub fn new_set(&self, encoding: Encoding) -> Set {
         let mut set = Set::default();
         set.convert_to(encoding, &self.set_limits);
@@ -88,7 +88,6 @@ impl ValueBuilder {
         set.append_unchecked(member, &self.set_limits)
     }
 
-    /// Creates an empty hash with this encoding.
     pub fn new_hash(&self, encoding: Encoding) -> Hash {
         let mut hash = Hash::default();
         match encoding {
@@ -157,7 +156,7 @@ impl ValueBuilder {
 
     fn copy_list(&self, list: &List) -> List {
         let mut copy = self.new_list(list.encoding());
-        list.iter().for_each(|element| element.with_bytes(|text| self.list_push(&mut copy, text)));
+        list.iter().for_each(|element| element.with_bytes(|text| copy.push(End::Back, text)));
         copy
     }
 }

@@ -34,7 +34,6 @@ impl KeyAccess {
     pub const CREATE: KeyAccess = KeyAccess(4 | 64);
     /// Overwritten, and the old value is returned.
     pub const EXCHANGE: KeyAccess = KeyAccess(2 | 16 | 32);
-    /// Removed.
     pub const REMOVE: KeyAccess = KeyAccess(8 | 128);
 
     /// Not a key, but routed by slot like one: a shard channel.
@@ -93,7 +92,6 @@ pub enum BeginSearch {
 /// arguments of other options are skipped, whatever they spell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeywordOption {
-    /// The option's keyword.
     pub keyword: &'static str,
     /// Index of the first argument that can be an option.
     pub from: usize,
@@ -164,12 +162,10 @@ pub enum FindKeys {
     },
 }
 
-/// One key specification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySpec {
     pub begin: BeginSearch,
     pub find: FindKeys,
-    /// The access flags for these keys.
     pub access: KeyAccess,
 }
 
@@ -185,20 +181,12 @@ impl KeySpec {
 
     /// A `numkeys` argument at a fixed index, followed by the keys.
     pub const fn counted(index: usize) -> KeySpec {
-        KeySpec {
-            begin: BeginSearch::Index(index),
-            find: FindKeys::Count { first: 1, step: 1 },
-            access: KeyAccess::DEFAULT,
-        }
+        KeySpec { find: FindKeys::Count { first: 1, step: 1 }, ..KeySpec::single(index) }
     }
 
     /// One key after an option.
     pub const fn after_option(option: KeywordOption) -> KeySpec {
-        KeySpec {
-            begin: BeginSearch::Keyword(option),
-            find: FindKeys::Range { last: 0, step: 1, limit: 0 },
-            access: KeyAccess::DEFAULT,
-        }
+        KeySpec { begin: BeginSearch::Keyword(option), ..KeySpec::single(0) }
     }
 
     /// One key at a fixed index, unless that argument is empty.
@@ -312,11 +300,6 @@ impl Iterator for KeyIndexes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeysError;
 
-/// Derives the key specifications from the arguments of a command.
-pub(super) const fn derive(args: &[Arg]) -> [Option<KeySpec>; 3] {
-    derive_from(args, 1)
-}
-
 /// Derives key specifications for arguments that start at index `position`. Handles keys at fixed
 /// positions, a repeated key or block up to the end, and keys after a count.
 pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<KeySpec>; 3] {
@@ -333,7 +316,7 @@ pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<Ke
                 spec.find = FindKeys::Count { first: 1, step: 1 };
             } else if arg.multiple {
                 // Arguments after the repeated one are counted from the end (BLPOP's timeout).
-                let trailing = required_len(args, i + 1);
+                let trailing = super::argument::required_len(args.split_at(i + 1).1);
                 spec.find = FindKeys::Range { last: -1 - trailing, step: 1, limit: 0 };
             }
             specs[spec_count] = Some(spec);
@@ -354,16 +337,4 @@ pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<Ke
         i += 1;
     }
     specs
-}
-
-const fn required_len(args: &[Arg], from: usize) -> i32 {
-    let mut arg_count = 0;
-    let mut i = from;
-    while i < args.len() {
-        if !args[i].optional {
-            arg_count += args[i].min_len();
-        }
-        i += 1;
-    }
-    arg_count
 }

@@ -142,7 +142,7 @@ impl Spec {
     pub const fn args(mut self, args: &'static [Arg]) -> Spec {
         self.args = args;
         self.arity = argument::arity(args, 1);
-        self.key_specs = keys::derive(args);
+        self.key_specs = keys::derive_from(args, 1);
         self
     }
 
@@ -236,7 +236,6 @@ impl Spec {
         self
     }
 
-    /// Documents a difference from Redis.
     #[must_use]
     pub const fn redis_difference(mut self, note: &'static str) -> Spec {
         self.redis_difference = note;

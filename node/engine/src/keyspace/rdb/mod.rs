@@ -81,7 +81,7 @@ mod zipmap;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::save::{save_entry, save_entry_header};
+pub(crate) use self::save::save_entry_header;
 pub(crate) use chunks::{
     ChunkWriter, chunk_type, load_first_chunk, load_next_chunk, load_string_chunk, needs_chunks,
 };
@@ -174,22 +174,18 @@ pub enum RdbError {
     /// end.
     #[error("malformed collection without elements")]
     Empty,
-    /// An unknown value type.
     #[error("unknown value type {0}")]
     UnknownType(u8),
     /// A valid Redis or Valkey feature that Quoris does not implement. Names the feature.
     #[error("{0}, which is not supported")]
     Unsupported(&'static str),
-    /// A value of a module.
     #[error("a value of the module {0}, which is not supported")]
     Module(ModuleName),
-    /// An unknown RDB version.
     #[error("unknown RDB version {0}")]
     Version(u16),
     /// Decompression would exceed the reader's memory limit.
     #[error("the value exceeds the memory limit")]
     TooLarge,
-    /// The checksum does not match.
     #[error("the checksum does not match")]
     Checksum,
 }
@@ -277,16 +273,8 @@ pub(crate) fn restore(
     }
 }
 
-/// Verifies a payload's footer and returns the bytes before it.
-///
-/// # Errors
-/// Returns [`RdbError::Version`] or [`RdbError::Checksum`] for an invalid footer.
-pub(crate) fn payload_body(payload: &[u8]) -> Result<&[u8], RdbError> {
-    parse_footer(payload).map(|(_, body)| body)
-}
-
 /// Verifies a payload's footer and returns its format and body.
-fn parse_footer(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
+pub(crate) fn parse_footer(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
     let Some((checksummed, checksum)) = payload.split_last_chunk::<8>() else {
         return Err(RdbError::Checksum);
     };
@@ -300,7 +288,6 @@ fn parse_footer(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
     Ok((format, body))
 }
 
-/// A decoded value.
 #[derive(Debug)]
 pub(crate) struct LoadedValue {
     pub value: crate::keyspace::Value,

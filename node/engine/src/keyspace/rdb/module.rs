@@ -21,11 +21,10 @@ use super::input::Input;
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// The name of a module's type, such as `ReJSON-RL`.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ModuleName([u8; 9]);
 
 impl ModuleName {
-    /// Extracts the name from a module type ID.
     pub(super) fn from_type_id(type_id: u64) -> Self {
         let letter = |i: usize| ALPHABET[(type_id >> (10 + 6 * (8 - i))) as usize & 63];
         ModuleName(core::array::from_fn(letter))
@@ -35,12 +34,6 @@ impl ModuleName {
 impl fmt::Display for ModuleName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0.escape_ascii(), f)
-    }
-}
-
-impl fmt::Debug for ModuleName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

@@ -49,7 +49,6 @@ impl HashLimits {
     }
 }
 
-/// A hash value.
 #[derive(Clone, Debug, Default)]
 pub struct Hash {
     repr: Repr,
@@ -355,16 +354,15 @@ impl Hash {
     /// Reverts to a plain table once a large hash has no TTLs left. A listpack keeps its encoding,
     /// as in Redis.
     fn drop_unused_expiry_index(&mut self) {
-        if !matches!(&self.repr, Repr::Timed(timed) if timed.is_plain_table()) {
-            return;
+        if let Repr::Timed(timed) = &mut self.repr
+            && let TimedHash::Table(timed) = &mut **timed
+            && timed.expiry_index.is_empty()
+        {
+            let table = core::mem::replace(&mut timed.table, Table::new([0; 16]));
+            self.repr = Repr::Table(Box::new(table));
         }
-        self.repr = match core::mem::take(&mut self.repr) {
-            Repr::Timed(timed) => Repr::Table(Box::new(timed.into_table())),
-            other => other,
-        };
     }
 
-    /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let heap = match &self.repr {
             Repr::Listpack(entries) => entries.heap_bytes(),
@@ -393,7 +391,6 @@ impl Hash {
         }
     }
 
-    /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
             Repr::Listpack(_) => 1,

@@ -28,7 +28,6 @@ pub enum Element<'a> {
 }
 
 impl<'a> Element<'a> {
-    /// The element with this text.
     #[inline]
     pub fn from_bytes(text: &'a [u8]) -> Self {
         quoris_resp::parse_i64(text).map_or(Element::Bytes(text), Element::Integer)
@@ -49,7 +48,14 @@ impl<'a> Element<'a> {
         self.with_bytes(<[u8]>::len)
     }
 
-    /// A copy of the text.
+    /// The value, if the text is an integer in canonical form.
+    pub fn as_integer(self) -> Option<i64> {
+        match self {
+            Element::Integer(value) => Some(value),
+            Element::Bytes(bytes) => quoris_resp::parse_i64(bytes),
+        }
+    }
+
     pub fn to_vec(self) -> Vec<u8> {
         self.with_bytes(<[u8]>::to_vec)
     }
@@ -65,13 +71,11 @@ pub(crate) struct Encoded<'a> {
 }
 
 impl<'a> Encoded<'a> {
-    /// The encoding of this text.
     #[inline]
     pub fn from_bytes(text: &'a [u8]) -> Self {
         Self::new(Element::from_bytes(text))
     }
 
-    /// The encoding of an element.
     #[inline]
     pub fn new(element: Element<'a>) -> Self {
         match element {
@@ -135,7 +139,6 @@ impl<'a> Encoded<'a> {
         buf[head.len()..][..tail.len()].copy_from_slice(tail);
     }
 
-    /// Appends the encoding.
     #[inline]
     pub fn append(&self, out: &mut Vec<u8>) {
         let (head, tail) = self.parts();

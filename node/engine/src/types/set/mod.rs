@@ -55,7 +55,6 @@ impl SetLimits {
     }
 }
 
-/// A set value.
 #[derive(Clone, Debug)]
 pub struct Set {
     repr: Repr,
@@ -154,10 +153,7 @@ impl Set {
         if let Repr::Table(set_table) = &mut self.repr
             && set_table.encoding == Encoding::Hashtable
         {
-            let encoded = Encoded::new(member);
-            let Err(hash) = set_table.table.locate(&encoded) else { return false };
-            set_table.table.push_hashed(hash, &[encoded]);
-            return true;
+            return set_table.table.append(&[Encoded::new(member)]);
         }
         if self.contains_element(member) {
             return false;
@@ -349,7 +345,6 @@ impl Set {
         }
     }
 
-    /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let heap = match &self.repr {
             Repr::Integers(integers) => integers.heap_bytes(),
@@ -380,7 +375,6 @@ impl Set {
         }
     }
 
-    /// Estimates the number of allocations.
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
             Repr::Integers(_) | Repr::Listpack(_) => 1,
