@@ -95,21 +95,22 @@ pub enum Effect {
     Rejected(&'static str),
 }
 
-impl Directive {
-    const fn new(name: &'static str, kind: Kind, summary: &'static str) -> Directive {
-        Directive {
-            name,
-            alias: None,
-            kind,
-            mutability: Mutability::Runtime,
-            effect: Effect::Applies,
-            zero_rejection: None,
-            sensitive: false,
-            is_node_local: false,
-            summary,
-        }
+/// Declares a directive of any kind. The common kinds have constructors of their own.
+pub(super) const fn special(name: &'static str, kind: Kind, summary: &'static str) -> Directive {
+    Directive {
+        name,
+        alias: None,
+        kind,
+        mutability: Mutability::Runtime,
+        effect: Effect::Applies,
+        zero_rejection: None,
+        sensitive: false,
+        is_node_local: false,
+        summary,
     }
+}
 
+impl Directive {
     pub(super) const fn alias(mut self, alias: &'static str) -> Directive {
         self.alias = Some(alias);
         self
@@ -198,7 +199,7 @@ impl Directive {
 }
 
 pub(super) const fn flag(name: &'static str, default: bool, summary: &'static str) -> Directive {
-    Directive::new(name, Kind::Bool { default }, summary)
+    special(name, Kind::Bool { default }, summary)
 }
 
 /// Declares an integer directive with the inclusive range `min..=max`.
@@ -208,7 +209,7 @@ pub(super) const fn integer(
     default: i64,
     summary: &'static str,
 ) -> Directive {
-    Directive::new(name, Kind::Integer { min, max, default }, summary)
+    special(name, Kind::Integer { min, max, default }, summary)
 }
 
 /// Declares a directive whose value is a size in bytes.
@@ -218,7 +219,7 @@ pub(super) const fn memory(
     default: i64,
     summary: &'static str,
 ) -> Directive {
-    Directive::new(name, Kind::Memory { min, max, default }, summary)
+    special(name, Kind::Memory { min, max, default }, summary)
 }
 
 pub(super) const fn choice(
@@ -227,7 +228,7 @@ pub(super) const fn choice(
     default: &'static str,
     summary: &'static str,
 ) -> Directive {
-    Directive::new(name, Kind::Choice { keywords, default }, summary)
+    special(name, Kind::Choice { keywords, default }, summary)
 }
 
 pub(super) const fn text(
@@ -235,10 +236,5 @@ pub(super) const fn text(
     default: &'static str,
     summary: &'static str,
 ) -> Directive {
-    Directive::new(name, Kind::Text { default, check: |_| Ok(()) }, summary)
-}
-
-/// Declares a directive of a kind that has no constructor of its own.
-pub(super) const fn special(name: &'static str, kind: Kind, summary: &'static str) -> Directive {
-    Directive::new(name, kind, summary)
+    special(name, Kind::Text { default, check: |_| Ok(()) }, summary)
 }

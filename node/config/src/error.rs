@@ -12,17 +12,6 @@ pub struct ConfigError {
     pub(super) message: String,
 }
 
-impl ConfigError {
-    /// Returns the error for a command-line argument that does not belong to a flag.
-    pub(crate) fn unexpected_argument(argument: &str) -> Self {
-        let message = format!(
-            "unexpected argument '{argument}': expected a configuration file followed by \
-             --directive flags, see --help"
-        );
-        ConfigError { origin: Origin::Flags, message }
-    }
-}
-
 /// Where a directive was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
@@ -100,7 +89,6 @@ impl SetError {
 /// A failed `CONFIG REWRITE`. Displays as the Redis error reply, including its code.
 #[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
-    /// The node was started without a configuration file.
     #[error("ERR The server is running without a config file")]
     NoFile,
     /// The file could not be read or replaced.

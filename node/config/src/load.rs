@@ -45,7 +45,11 @@ impl Config {
     /// Fails if a file cannot be read or a directive is unknown or invalid. The [`ConfigError`]
     /// includes the location.
     pub fn load(file: Option<&Path>, flags: &[Flag]) -> Result<Config, ConfigError> {
-        let mut loader = Loader::new();
+        let mut loader = Loader {
+            config: Config::default(),
+            seen_in_source: vec![false; DIRECTIVES.len()],
+            origins: vec![None; DIRECTIVES.len()],
+        };
         if let Some(file) = file {
             loader.read_file(file, 0)?;
             loader.config.file = Some(absolute(file)?);
@@ -92,10 +96,16 @@ pub fn parse_flags<'a>(arguments: impl Iterator<Item = &'a str>) -> Result<Vec<F
                 let name = words.next().unwrap_or_default();
                 flags.push(Flag { name, args: words.collect(), origin: Origin::Flags });
             }
-            _ => match flags.last_mut() {
-                Some(flag) => flag.args.push(argument.into()),
-                None => return Err(ConfigError::unexpected_argument(argument)),
-            },
+            _ => {
+                let Some(flag) = flags.last_mut() else {
+                    let message = format!(
+                        "unexpected argument '{argument}': expected a configuration file followed \
+                         by --directive flags, see --help"
+                    );
+                    return fail(Origin::Flags, message);
+                };
+                flag.args.push(argument.into());
+            }
         }
     }
     Ok(flags)
@@ -138,14 +148,6 @@ struct Loader {
 }
 
 impl Loader {
-    fn new() -> Self {
-        Loader {
-            config: Config::default(),
-            seen_in_source: vec![false; DIRECTIVES.len()],
-            origins: vec![None; DIRECTIVES.len()],
-        }
-    }
-
     fn read_file(&mut self, path: &Path, depth: usize) -> Result<(), ConfigError> {
         let origin_at = |line| Origin::File(path.to_path_buf(), line);
         if depth > INCLUDE_DEPTH_MAX {
@@ -294,19 +296,12 @@ pub(super) fn split_args(line: &str) -> Option<Vec<String>> {
 }
 
 fn unknown_directive_message(name: &str) -> String {
-    let reason = match name.to_ascii_lowercase().as_str() {
-        "loadmodule" => "Quoris has no module API",
-        "sentinel" => "shards elect their leaders with Raft",
-        _ => match suggest::nearest(name) {
-            Some(known) => return format!("unknown directive '{name}', did you mean '{known}'?"),
-            None => {
-                return format!(
-                    "unknown directive '{name}', see --help for the list of directives"
-                );
-            }
-        },
-    };
-    format!("{name} is not supported: {reason}")
+    match (name.to_ascii_lowercase().as_str(), suggest::nearest(name)) {
+        ("loadmodule", _) => format!("{name} is not supported: Quoris has no module API"),
+        ("sentinel", _) => format!("{name} is not supported: shards elect their leaders with Raft"),
+        (_, Some(known)) => format!("unknown directive '{name}', did you mean '{known}'?"),
+        (_, None) => format!("unknown directive '{name}', see --help for the list of directives"),
+    }
 }
 
 /// Returns the files that match the last component of `pattern`, sorted by name.

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::directive::{Directive, Kind};
 use super::error::RewriteError;
@@ -167,7 +167,7 @@ impl Line {
 pub(super) fn replace_file(path: &Path, node_index: u16, content: &[u8]) -> io::Result<()> {
     // Resolve symlinks so that the target is replaced, not the link.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
-    let temporary = temporary_name(&path, node_index);
+    let temporary = path.with_added_extension(format!("{}-{node_index}.tmp", std::process::id()));
     let result = write_new(&temporary, content).and_then(|()| fs::rename(&temporary, &path));
     if let Err(error) = result {
         // Cleanup is best effort. The original file is intact.
@@ -178,12 +178,6 @@ pub(super) fn replace_file(path: &Path, node_index: u16, content: &[u8]) -> io::
         Some(directory) => File::open(directory)?.sync_all(),
         None => Ok(()),
     }
-}
-
-fn temporary_name(path: &Path, node_index: u16) -> PathBuf {
-    let mut name = path.as_os_str().to_os_string();
-    name.push(format!(".{}-{node_index}.tmp", std::process::id()));
-    name.into()
 }
 
 fn write_new(temporary: &Path, content: &[u8]) -> io::Result<()> {

@@ -126,11 +126,9 @@ pub(super) fn save(args: &[&str]) -> Result<Vec<String>, ValueError> {
 pub(super) fn oom_scores(args: &[&str]) -> Result<Vec<String>, ValueError> {
     require(args.len() == 3, "wrong number of arguments")?;
     let valid = |arg: &&str| arg.parse().is_ok_and(|score| (-2000..=2000).contains(&score));
-    if args.iter().all(valid) {
-        Ok(to_strings(args))
-    } else {
-        Err("Invalid oom-score-adj-values, elements must be between -2000 and 2000.".into())
-    }
+    let rule = "Invalid oom-score-adj-values, elements must be between -2000 and 2000.";
+    require(args.iter().all(valid), rule)?;
+    Ok(to_strings(args))
 }
 
 /// Validates `latency-tracking-info-percentiles`: numbers from 0 to 100.

@@ -54,10 +54,11 @@ impl Directive {
             if args == [""] {
                 args.clear();
             }
-            parse_multi_arg(&self.kind, &args, current)?
+            parse_args(&self.kind, &args, current)?
+        } else if args.len() == 1 {
+            parse_args(&self.kind, args, current)?
         } else {
-            let [arg] = args else { return Err("wrong number of arguments".into()) };
-            parse_single_arg(&self.kind, arg)?
+            return Err("wrong number of arguments".into());
         };
         if let (Some(reason), Value::Number(0)) = (self.zero_rejection, &value) {
             return Err(reason.into());
@@ -90,9 +91,13 @@ impl Directive {
     }
 }
 
-fn parse_single_arg(kind: &Kind, arg: &str) -> Result<Value, ValueError> {
+fn parse_args(kind: &Kind, args: &[&str], current: &Value) -> Result<Value, ValueError> {
+    let arg = args.first().copied().unwrap_or_default();
     match *kind {
-        Kind::Bool { .. } => parse_bool(arg).map(Value::Bool),
+        Kind::Bool { .. } => match parse_keyword(&["no", "yes"], arg) {
+            Ok(index) => Ok(Value::Bool(index == 1)),
+            Err(_) => Err("argument must be 'yes' or 'no'".into()),
+        },
         Kind::Integer { min, max, .. } => {
             in_range(parse_integer(arg)?, min, max).map(Value::Number)
         }
@@ -112,14 +117,6 @@ fn parse_single_arg(kind: &Kind, arg: &str) -> Result<Value, ValueError> {
             Ok(Value::Text(arg.into()))
         }
         Kind::KeyspaceEvents => Ok(Value::Number(arg.parse::<KeyspaceEvents>()?.bits())),
-        Kind::Choices { .. } | Kind::List { .. } | Kind::BufferLimits => {
-            unreachable!("multi-argument kinds are handled by parse_multi_arg")
-        }
-    }
-}
-
-fn parse_multi_arg(kind: &Kind, args: &[&str], current: &Value) -> Result<Value, ValueError> {
-    match *kind {
         Kind::Choices { keywords, .. } => {
             if args.is_empty() {
                 parse_keyword(keywords, "")?;
@@ -138,17 +135,6 @@ fn parse_multi_arg(kind: &Kind, args: &[&str], current: &Value) -> Result<Value,
             };
             limits.with_updates(args).map(Value::Limits)
         }
-        _ => unreachable!("single-argument kinds are handled by parse_single_arg"),
-    }
-}
-
-fn parse_bool(arg: &str) -> Result<bool, ValueError> {
-    if arg.eq_ignore_ascii_case("yes") {
-        Ok(true)
-    } else if arg.eq_ignore_ascii_case("no") {
-        Ok(false)
-    } else {
-        Err("argument must be 'yes' or 'no'".into())
     }
 }
 

@@ -55,14 +55,8 @@ pub enum JobState {
 
 impl JobState {
     fn parse(name: String) -> Self {
-        match name.as_str() {
-            "streaming" => Self::Streaming,
-            "sealed" => Self::Sealed,
-            "paused" => Self::Paused,
-            "moved" => Self::Completed,
-            "cancelled" => Self::Cancelled,
-            _ => Self::Other(name),
-        }
+        let known = [Self::Streaming, Self::Sealed, Self::Paused, Self::Completed, Self::Cancelled];
+        known.into_iter().find(|state| state.name() == name).unwrap_or(Self::Other(name))
     }
 
     /// Returns the state's name in the protocol.

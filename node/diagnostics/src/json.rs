@@ -20,7 +20,7 @@ pub fn total_keys(status: &ClusterStatus) -> u64 {
 /// topology group.
 pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'static str {
     let id = &node_status.member.id;
-    let shard = &status.view.shards[status.view.shard_index_of(id).expect("a member has a shard")];
+    let shard = status.view.shard_of(id).expect("a member has a shard");
     let topology = GroupStatus::topology(status);
     let misses_topology = topology.confirmed_leader().is_some() && !topology.replicates_to(id);
     let leader = shard.leader().and_then(|leader| status.node(&leader.id));

@@ -1,6 +1,6 @@
 //! Size thresholds for the compact encodings of data types.
 
-use super::{Group, I32, I64};
+use super::{Group, I32, I64, SIGNED};
 use crate::directive::{Directive, integer, memory};
 
 pub(super) const GROUP: Group = Group {
@@ -27,7 +27,7 @@ const DIRECTIVES: &[Directive] = &[
     .alias("hash-max-ziplist-value"),
     integer(
         "list-max-listpack-size",
-        (i32::MIN as i64, i32::MAX as i64),
+        SIGNED,
         -2,
         "Maximum number of elements in a listpack-encoded list, or -1 to -5 for a size limit \
          of 4, 8, 16, 32 or 64 KiB.",

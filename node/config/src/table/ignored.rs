@@ -1,6 +1,6 @@
 //! Redis and Valkey directives that Quoris ignores or rejects.
 
-use super::{Group, I32, I64, PORT};
+use super::{Group, I32, I64, PORT, SIGNED};
 use crate::directive::{Directive, Kind, choice, flag, integer, memory, special, text};
 use crate::validators;
 
@@ -53,20 +53,10 @@ const DIRECTIVES: &[Directive] = &[
     flag("rdbchecksum", true, "Add a checksum to RDB files.").immutable().ignored(CHECKSUM),
     flag("rdb-save-incremental-fsync", true, "Sync RDB files incrementally.")
         .ignored(SNAPSHOT_SYNC),
-    integer(
-        "rdb-key-save-delay",
-        (i32::MIN as i64, i32::MAX as i64),
-        0,
-        "Delay in microseconds after saving each key.",
-    )
-    .ignored(TESTS),
-    integer(
-        "key-load-delay",
-        (i32::MIN as i64, i32::MAX as i64),
-        0,
-        "Delay in microseconds after loading each key.",
-    )
-    .ignored(TESTS),
+    integer("rdb-key-save-delay", SIGNED, 0, "Delay in microseconds after saving each key.")
+        .ignored(TESTS),
+    integer("key-load-delay", SIGNED, 0, "Delay in microseconds after loading each key.")
+        .ignored(TESTS),
     flag("rdb-del-sync-files", false, "Delete RDB files used for replication.").ignored(RAFT),
     choice(
         "sanitize-dump-payload",

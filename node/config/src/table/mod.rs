@@ -15,6 +15,8 @@ use super::directive::Directive;
 const PORT: (i64, i64) = (0, 65535);
 const I32: (i64, i64) = (0, i32::MAX as i64);
 const I64: (i64, i64) = (0, i64::MAX);
+/// The range of a directive that may be negative.
+const SIGNED: (i64, i64) = (i32::MIN as i64, i32::MAX as i64);
 
 /// A section of the configuration reference.
 #[derive(Clone, Copy, Debug)]
@@ -66,29 +68,15 @@ const fn flatten() -> [Directive; COUNT] {
     all
 }
 
-/// Returns the index of the directive with exactly this name. In a const context, an unknown name
+/// Returns the index of the directive with this name. In a const context, an unknown name
 /// is a compile error.
 pub(super) const fn index_of(name: &str) -> usize {
     let mut index = 0;
-    while !is_equal(DIRECTIVES[index].name.as_bytes(), name.as_bytes()) {
+    while !DIRECTIVES[index].name.eq_ignore_ascii_case(name) {
         index += 1;
         assert!(index < COUNT, "no directive has this name");
     }
     index
-}
-
-const fn is_equal(a: &[u8], b: &[u8]) -> bool {
-    if a.len() != b.len() {
-        return false;
-    }
-    let mut index = 0;
-    while index < a.len() {
-        if a[index] != b[index] {
-            return false;
-        }
-        index += 1;
-    }
-    true
 }
 
 /// Returns the index of the directive with this name or alias, ignoring case.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quoris_engine::{CommandError, ReplicationStream, Result, ResyncStatus};
 use quoris_gateway::node_error;
-use quoris_gateway::session::{ReplicaState, Session};
+use quoris_gateway::session::{ReplicaLink, ReplicaState, Session};
 use quoris_resp::encode_command;
 use quoris_shard::ResyncSnapshot;
 use tokio::sync::oneshot;
@@ -144,16 +144,10 @@ pub async fn full_resync(psync: Rc<Psync>, session: Rc<Session>) -> Result {
         session.transport.close_after_reply();
         return Ok(());
     }
-    let buffered = {
-        let mut link = session.replica_link.borrow_mut();
-        let link = link.as_mut().ok_or(SNAPSHOT_FAILED)?;
-        let ReplicaState::FullSync { buffered: buffered_bytes } =
-            std::mem::replace(&mut link.state, ReplicaState::Online)
-        else {
-            return Err(SNAPSHOT_FAILED);
-        };
-        buffered_bytes
-    };
+    let set_online =
+        |link: &mut ReplicaLink| std::mem::replace(&mut link.state, ReplicaState::Online);
+    let state = session.replica_link.borrow_mut().as_deref_mut().map(set_online);
+    let Some(ReplicaState::FullSync { buffered }) = state else { return Err(SNAPSHOT_FAILED) };
     tracing::info!(
         client = session.id,
         buffered_bytes = buffered.iter().map(Vec::len).sum::<usize>(),
