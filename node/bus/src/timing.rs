@@ -44,11 +44,7 @@ impl Default for Timing {
     /// A heartbeat about every 100 ms and election timeouts of 200 to 400 ms. A leader whose port refuses
     /// connections is replaced in about 0.4 s, and an unresponsive one in up to 0.8 s.
     fn default() -> Self {
-        Self {
-            heartbeat: Duration::from_millis(100),
-            election_min: Duration::from_millis(200),
-            election_max: Duration::from_millis(400),
-        }
+        Self::for_timeout(Duration::from_millis(400))
     }
 }
 

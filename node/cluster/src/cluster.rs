@@ -58,7 +58,7 @@ pub struct Cluster {
     pub(crate) pending_proposals: PendingProposals,
     pub(crate) clock: Rc<dyn Clock>,
     pub(crate) event_log: Rc<dyn EventLog>,
-    pub(crate) meta: Arc<dyn Meta>,
+    pub(crate) meta: Arc<Meta>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
 }

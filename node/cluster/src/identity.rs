@@ -26,7 +26,7 @@ impl Identity {
     /// Returns an error if the metadata cannot be read or written.
     pub fn load(
         bootstrap_config: &BootstrapConfig,
-        meta: &dyn Meta,
+        meta: &Meta,
         entropy: &dyn Entropy,
     ) -> Result<Self, MetaError> {
         let hash_seed = match bootstrap_config.hash_seed() {
@@ -59,8 +59,8 @@ pub fn raft_id(node: &str) -> RaftId {
     u64::from_str_radix(&node[..16], 16).expect("a node id is hexadecimal")
 }
 
-fn load_or_create_seed(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<[u8; 16], MetaError> {
-    let stored = meta.get(HASH_SEED_KEY)?.and_then(|bytes| bytes.try_into().ok());
+fn load_or_create_seed(meta: &Meta, entropy: &dyn Entropy) -> Result<[u8; 16], MetaError> {
+    let stored = meta.get(HASH_SEED_KEY).and_then(|bytes| bytes.try_into().ok());
     if let Some(seed) = stored {
         return Ok(seed);
     }

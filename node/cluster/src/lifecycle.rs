@@ -59,11 +59,11 @@ impl Cluster {
         if let Some(path) = bootstrap_config.preserved_writes() {
             event_log.record(Event::WritesLost { path: path.display().to_string() });
         }
-        let topology = bootstrap_config.initial_topology(&**meta)?;
+        let topology = bootstrap_config.initial_topology(meta);
         addresses.record(&topology);
         let view = Rc::new(ClusterView::new(bootstrap_config, options, topology));
         let (groups, tasks) = (Rc::new(Groups::default()), Rc::new(Tasks::start()));
-        let versions = EngineVersions::load(view.clone(), meta.clone(), env.engine_version)?;
+        let versions = EngineVersions::load(view.clone(), meta.clone(), env.engine_version);
         let pending_proposals = PendingProposals::default();
         let proposer = Rc::new(Proposer::new(
             view.clone(),
@@ -79,8 +79,7 @@ impl Cluster {
             event_log.clone(),
             timing,
         ));
-        let membership =
-            Rc::new(Membership::load(view.clone(), groups.clone(), timing, stop, env)?);
+        let membership = Rc::new(Membership::load(view.clone(), groups.clone(), timing, stop, env));
         let gossip = Rc::new(Gossip {
             leaders: Rc::new(Leaders::new(
                 view.clone(),
@@ -311,7 +310,7 @@ impl Cluster {
     }
 
     fn store_topology(&self, topology: &Topology) {
-        if let Err(error) = bootstrap_config::store_topology(&*self.meta, topology) {
+        if let Err(error) = bootstrap_config::store_topology(&self.meta, topology) {
             tracing::warn!(%error, "failed to store the topology for the next start");
         }
     }
@@ -340,6 +339,6 @@ impl Cluster {
     /// # Errors
     /// See [`RotationError`]. The secrets in use are unchanged.
     pub fn rotate_secret(&self, version: u64, step: RotationStep) -> Result<(), RotationError> {
-        self.view.bootstrap_config().rotate_secret(version, step, &*self.meta, self.peers.tls())
+        self.view.bootstrap_config().rotate_secret(version, step, &self.meta, self.peers.tls())
     }
 }

@@ -40,9 +40,9 @@ struct AddressState {
 }
 
 impl AddressState {
-    fn load(meta: &dyn Meta, local: &LocalAddress) -> Result<Self, MetaError> {
-        let baseline = bootstrap_config::last_local_address(meta)?;
-        let changed = meta.get(CHANGED_KEY)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    fn load(meta: &Meta, local: &LocalAddress) -> Result<Self, MetaError> {
+        let baseline = bootstrap_config::last_local_address(meta);
+        let changed = meta.get(CHANGED_KEY).and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let changed = changed.unwrap_or_default();
         let mut state = Self { baseline, changed, discovered: None, dialed_elsewhere_since: None };
         state.track_changes(meta, local)?;
@@ -50,7 +50,7 @@ impl AddressState {
     }
 
     /// Must be called before a new configuration takes effect.
-    fn track_changes(&mut self, meta: &dyn Meta, local: &LocalAddress) -> Result<(), MetaError> {
+    fn track_changes(&mut self, meta: &Meta, local: &LocalAddress) -> Result<(), MetaError> {
         let Some(baseline) = &self.baseline else { return Ok(()) };
         let previous_count = self.changed.len();
         self.changed.extend(local.changes_since(baseline));
@@ -64,7 +64,7 @@ impl AddressState {
     }
 
     /// Makes `local` the baseline, now that the topology reflects it.
-    fn set_baseline(&mut self, meta: &dyn Meta, local: Address) -> Result<(), MetaError> {
+    fn set_baseline(&mut self, meta: &Meta, local: Address) -> Result<(), MetaError> {
         self.discovered = None;
         if self.baseline.as_ref() != Some(&local) {
             bootstrap_config::store_local_address(meta, &local)?;
@@ -106,7 +106,7 @@ pub(super) async fn sync_recorded_address(own_address: Rc<OwnAddress>) {
             }
             if is_current() && is_recorded() {
                 let local = own_address.view.options().address.to_address();
-                let result = own_address.state.borrow_mut().set_baseline(&*own_address.meta, local);
+                let result = own_address.state.borrow_mut().set_baseline(&own_address.meta, local);
                 if let Err(error) = result {
                     tracing::warn!(%error, "failed to store the node's address");
                 }
@@ -122,7 +122,7 @@ pub(super) async fn sync_recorded_address(own_address: Rc<OwnAddress>) {
 pub(crate) struct OwnAddress {
     view: Rc<ClusterView>,
     proposer: Rc<Proposer>,
-    meta: Arc<dyn Meta>,
+    meta: Arc<Meta>,
     timing: Timing,
     state: RefCell<AddressState>,
 }
@@ -131,16 +131,16 @@ impl OwnAddress {
     pub(crate) fn load(
         view: Rc<ClusterView>,
         proposer: Rc<Proposer>,
-        meta: Arc<dyn Meta>,
+        meta: Arc<Meta>,
         timing: Timing,
     ) -> Result<Self, MetaError> {
-        let state = RefCell::new(AddressState::load(&*meta, &view.options().address)?);
+        let state = RefCell::new(AddressState::load(&meta, &view.options().address)?);
         Ok(Self { view, proposer, meta, timing, state })
     }
 
     /// Must be called before a new configuration takes effect.
     pub(crate) fn prepare_change(&self, local: &LocalAddress) {
-        if let Err(error) = self.state.borrow_mut().track_changes(&*self.meta, local) {
+        if let Err(error) = self.state.borrow_mut().track_changes(&self.meta, local) {
             tracing::warn!(%error, "failed to store the node's address");
         }
     }
@@ -191,13 +191,13 @@ impl OwnAddress {
 mod tests {
     use std::path::Path;
 
-    use quoris_storage::{DiskMeta, MemoryDisk};
+    use quoris_storage::{MemoryDisk, Meta};
 
     use super::*;
 
     #[test]
     fn a_change_is_remembered_after_a_restart_with_the_former_configuration() {
-        let meta = DiskMeta::open(MemoryDisk::new().mount(), Path::new("meta")).unwrap();
+        let meta = Meta::open(MemoryDisk::new().mount(), Path::new("meta")).unwrap();
         let local_at = |port| LocalAddress { port, bus_port: 17000, ..LocalAddress::default() };
         bootstrap_config::store_local_address(&meta, &local_at(7000).to_address()).unwrap();
         AddressState::load(&meta, &local_at(7001)).unwrap();

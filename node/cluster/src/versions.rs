@@ -39,16 +39,16 @@ impl Versions {
     }
 
     /// Like [`Versions::new`], with the peer versions stored before the last restart.
-    fn load(newest: u32, meta: &dyn Meta) -> Result<Self, MetaError> {
+    fn load(newest: u32, meta: &Meta) -> Self {
         let stored: Option<Vec<(NodeId, u32)>> =
-            meta.get(PEER_VERSIONS_KEY)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+            meta.get(PEER_VERSIONS_KEY).and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let versions = Self::new(newest);
         versions.by_peer.borrow_mut().extend(stored.unwrap_or_default());
-        Ok(versions)
+        versions
     }
 
     /// Not synced: a lost update is repaired by the next ping.
-    fn store(&self, meta: &dyn Meta) -> Result<(), MetaError> {
+    fn store(&self, meta: &Meta) -> Result<(), MetaError> {
         let peer_versions: Vec<_> = self.by_peer.borrow().clone().into_iter().collect();
         meta.put(
             PEER_VERSIONS_KEY,
@@ -75,19 +75,15 @@ impl Versions {
 /// The engine version of this node's shard.
 pub struct EngineVersions {
     view: Rc<ClusterView>,
-    meta: Arc<dyn Meta>,
+    meta: Arc<Meta>,
     versions: Versions,
 }
 
 impl EngineVersions {
-    pub(crate) fn load(
-        view: Rc<ClusterView>,
-        meta: Arc<dyn Meta>,
-        newest: u32,
-    ) -> Result<Self, MetaError> {
-        let versions = Versions::load(newest, &*meta)?;
+    pub(crate) fn load(view: Rc<ClusterView>, meta: Arc<Meta>, newest: u32) -> Self {
+        let versions = Versions::load(newest, &meta);
         versions.negotiate(view.local_id(), &view.topology());
-        Ok(Self { view, meta, versions })
+        Self { view, meta, versions }
     }
 
     /// Must be called when the members of the shard may have changed.
@@ -131,7 +127,7 @@ impl EngineVersions {
     pub(super) fn learn_version(&self, node: NodeId, version: u32) {
         if self.versions.set_peer(node, version) {
             self.renegotiate();
-            if let Err(error) = self.versions.store(&*self.meta) {
+            if let Err(error) = self.versions.store(&self.meta) {
                 tracing::warn!(%error, "failed to store the engine versions of peers");
             }
         }
@@ -148,11 +144,11 @@ mod tests {
     #[test]
     fn peer_versions_survive_a_restart() {
         let disk = quoris_storage::MemoryDisk::new();
-        let meta = quoris_storage::DiskMeta::open(disk.mount(), "/meta".as_ref()).unwrap();
+        let meta = quoris_storage::Meta::open(disk.mount(), "/meta".as_ref()).unwrap();
         let versions = Versions::new(NEWEST);
         versions.set_peer(fixture::node(2), NEWEST);
         versions.store(&meta).unwrap();
-        assert_eq!(Versions::load(NEWEST, &meta).unwrap().by_peer, versions.by_peer);
+        assert_eq!(Versions::load(NEWEST, &meta).by_peer, versions.by_peer);
     }
 
     #[test]

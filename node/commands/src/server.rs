@@ -49,7 +49,7 @@ pub struct Server {
 /// The node's storage.
 pub(crate) struct Storage {
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) meta: Arc<dyn Meta>,
+    pub(crate) meta: Arc<Meta>,
     pub(crate) offload: Offload,
     /// Held while a health check lists files, so that a hung disk blocks only one thread.
     pub(crate) listing: Arc<tokio::sync::Mutex<()>>,

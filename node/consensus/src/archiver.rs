@@ -155,7 +155,6 @@ impl ArchiveHandle {
 /// The archiving task of one member.
 pub(crate) struct Archiver {
     pub(crate) me: RaftId,
-    pub(crate) raft: Raft,
     pub(crate) store: SegmentStore,
     pub(crate) offload: Offload,
     pub(crate) log_dir: PathBuf,
@@ -172,7 +171,7 @@ impl Archiver {
     pub(crate) async fn run(self, jitter_seed: u64) {
         let (mut pending_since, mut backoff) =
             (None, Backoff::new(POLL_INTERVAL * 2, RETRY_DELAY_MAX, jitter_seed));
-        while self.raft.metrics().borrow_watched().running_state.is_ok() {
+        while self.handle.raft.metrics().borrow_watched().running_state.is_ok() {
             let result = self.archive_due_entries(&mut pending_since).await;
             self.handle.record_attempt(result.is_err());
             let delay = match result {
@@ -219,7 +218,9 @@ impl Archiver {
         }
         while last < applied && is_due(last) {
             let (from, upto) = (LogIndex::after(last), applied.unwrap_or(LogIndex::FIRST));
-            let Some(range) = self.store.archive_range(from, upto, self.segment_bytes) else {
+            let range =
+                self.store.with_log(|log| log.archive_range(from, upto, self.segment_bytes));
+            let Some(range) = range else {
                 break;
             };
             if last.is_some() && range.first > from {
@@ -269,7 +270,7 @@ impl Archiver {
 
     /// Returns the applied index and the number of members that archive before this one.
     fn applied_and_rank(&self) -> (Option<LogIndex>, u32) {
-        let metrics = self.raft.metrics();
+        let metrics = self.handle.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader;
         let followers = metrics.membership_config.voter_ids().filter(|id| Some(*id) != leader);

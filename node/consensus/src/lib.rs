@@ -148,10 +148,11 @@ pub use error::{GroupError, NotLeader};
 pub use fault::{APPLY_PANICKED, WRITE_VOTE};
 pub use group::{
     Activity, DesiredMembership, ExportWriter, GroupEnv, GroupHandle, GroupStatus, MembershipStep,
-    has_log_or_snapshot, was_in_memory,
+    has_log_or_snapshot,
 };
 pub use integrity::IntegrityEvent;
 pub use load_progress::LoadProgress;
+pub use log::was_in_memory;
 pub use log_size::CompactionLimits;
 pub use machine::{SnapshotProgress, StateMachine};
 pub use options::{GroupOptions, LogKind};
@@ -165,3 +166,13 @@ pub use snapshot_store::{BufferLoader, SnapshotLoader, SnapshotVerifier};
 pub use timeline::{EntryTimeline, Stage};
 pub use types::{Committed, ENTRY_BYTES_MAX, Proposal};
 pub use watchdog::StallWatchdog;
+
+/// The openraft targets that log every failed heartbeat or vote request, up to 200 times per
+/// second. Quoris logs the loss of a peer once, as an event.
+pub const NOISY_LOG_TARGETS: [&str; 3] =
+    ["openraft::core", "openraft::engine::handler", "openraft::replication"];
+
+/// The openraft targets that log an error for every call to a stopped group. Quoris logs the cause
+/// once.
+pub const MUTED_LOG_TARGETS: [&str; 2] =
+    ["openraft::raft::raft_inner", "openraft::raft::stream_append"];

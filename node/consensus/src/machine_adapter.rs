@@ -51,16 +51,12 @@ const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a snapshot for a follower waits for an executed entry to commit before it includes it.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Delays between attempts to write a snapshot.
-pub(crate) fn snapshot_backoff(seed: u64) -> Backoff {
-    Backoff::new(Duration::from_secs(1), Duration::from_mins(1), seed)
-}
-
 /// How fast snapshots are written and retried.
+#[derive(Clone, Copy)]
 pub(crate) struct SnapshotPacing {
     /// Approximate size of the chunks passed to the snapshot writer.
     pub(crate) chunk_bytes: usize,
-    pub(crate) backoff: Backoff,
+    pub(crate) seed: u64,
 }
 
 /// Applies the log to a state machine. openraft requires `Send`; `SendWrapper` checks that it is
@@ -132,6 +128,7 @@ impl MachineAdapter {
         fault: GroupFault,
         pacing: SnapshotPacing,
     ) -> Self {
+        let backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1), pacing.seed);
         let state = State {
             machine,
             applied: Cell::new(None),
@@ -139,7 +136,7 @@ impl MachineAdapter {
             log_size: RefCell::new(log_size),
             snapshots,
             snapshot_tracker: SnapshotTracker::default(),
-            snapshot_backoff: RefCell::new(pacing.backoff),
+            snapshot_backoff: RefCell::new(backoff),
             snapshot_chunk_bytes: pacing.chunk_bytes,
             is_apply_paused: Cell::new(false),
             apply_resumed: Notify::new(),
@@ -195,6 +192,7 @@ impl MachineAdapter {
         log_bytes: impl Fn(Option<LogIndex>) -> u64,
     ) -> Result<(), GroupError> {
         let read_error = |source| GroupError::Storage { operation: "read the snapshots", source };
+        let file_error = |error: quoris_storage::SnapshotError| read_error(error.into());
         let (snapshots, load_progress) =
             (self.state.snapshots.clone(), self.state.machine.borrow().load_progress());
         loop {
@@ -203,7 +201,8 @@ impl MachineAdapter {
             let snapshot_index = last.map(|last| LogIndex(last.index));
             if snapshot_index < purged {
                 let gap = describe_gap(snapshot_index, purged);
-                let gap = match snapshots.quarantined().map_err(read_error)?.first() {
+                let damaged = snapshots.files().map(quoris_storage::Snapshots::quarantined);
+                let gap = match damaged.unwrap_or(Ok(Vec::new())).map_err(file_error)?.first() {
                     Some(path) => format!("{}: a damaged snapshot, and {gap}", path.display()),
                     None => format!("a snapshot is missing: {gap}"),
                 };
@@ -216,7 +215,10 @@ impl MachineAdapter {
             load_progress.reset(data.len() + log_bytes(snapshot_index));
             let loaded = self.load_snapshot(&meta, &data, load_progress.clone()).await;
             let Err(corruption) = loaded.map_err(read_error)? else { return Ok(()) };
-            let previous_index = snapshots.previous_index(&data).map_err(read_error)?;
+            let (Some(files), SnapshotData::File(file)) = (snapshots.files(), &data) else {
+                return Err(read_error(invalid_data(&corruption)));
+            };
+            let previous_index = files.previous_index(file).map_err(file_error)?;
             if previous_index < purged {
                 return Err(GroupError::Gap(format!(
                     "{corruption:#}, and {}",
@@ -224,9 +226,7 @@ impl MachineAdapter {
                 )));
             }
             tracing::error!(error = %format_args!("{corruption:#}"), "the newest snapshot is damaged and set aside");
-            if !snapshots.quarantine(&data).map_err(read_error)? {
-                return Err(read_error(invalid_data(&corruption)));
-            }
+            files.quarantine(file).map_err(file_error)?;
         }
     }
 
@@ -413,7 +413,8 @@ impl RaftSnapshotBuilder<TypeConfig> for IncrementalSnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let mut pauses_apply = false;
         loop {
-            let state = SendWrapper::new(self.state.upgrade().ok_or_else(group_stopped_error)?);
+            let stopped = || io::Error::other("the group has stopped");
+            let state = SendWrapper::new(self.state.upgrade().ok_or_else(stopped)?);
             if let Some(snapshot) = state.on_demand_snapshot() {
                 let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
                 state.log_size.borrow_mut().purge_through_snapshot(LogIndex(index));
@@ -448,10 +449,6 @@ impl RaftSnapshotBuilder<TypeConfig> for IncrementalSnapshotBuilder {
             }
         }
     }
-}
-
-fn group_stopped_error() -> io::Error {
-    io::Error::other("the group has stopped")
 }
 
 /// Serializes the state machine and stores the snapshot.

@@ -6,7 +6,6 @@
 
 use std::any::Any;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -151,7 +150,7 @@ pub(crate) enum SnapshotStore {
     /// A directory of snapshot files, for a shard.
     Files { snapshots: Snapshots, group: GroupId, offload: Offload },
     /// A single value in the metadata store, for the topology group.
-    Meta { meta: Arc<dyn Meta>, key: Vec<u8> },
+    Meta { meta: Arc<Meta>, key: Vec<u8> },
     /// Nothing is stored.
     Streamed { source: SnapshotSource, offload: Offload },
 }
@@ -161,7 +160,7 @@ impl SnapshotStore {
         Self::Files { snapshots, group, offload }
     }
 
-    pub(crate) fn in_meta(meta: Arc<dyn Meta>, group: &GroupId) -> Self {
+    pub(crate) fn in_meta(meta: Arc<Meta>, group: &GroupId) -> Self {
         Self::Meta { meta, key: format!("raft/{group}/snapshot").into_bytes() }
     }
 
@@ -188,16 +187,14 @@ impl SnapshotStore {
             term: Term(last.leader_id.term),
             membership: codec::stored_membership_to_bytes(&meta.last_membership).into(),
         };
-        let writer = VerifyingWriter { file: snapshots.begin_write(&meta)?, verifier };
-        if *offload == Offload::Inline {
-            let (writer, snapshots) = (Box::new(writer), snapshots.clone());
-            return Ok(SnapshotSink::Inline { writer, snapshots });
+        let (file, offload) = (snapshots.begin_write(&meta)?, *offload);
+        let writer = VerifyingWriter { file, verifier, snapshots: snapshots.clone() };
+        if offload == Offload::Inline {
+            return Ok(SnapshotSink::Inline(Box::new(writer)));
         }
         let (chunks, queue) = mpsc::channel(QUEUED_CHUNKS_MAX);
-        let (offload, snapshots) = (*offload, snapshots.clone());
-        let writer_task = tokio::spawn(async move {
-            offload.run(move || write_all(writer, &snapshots, queue)).await?
-        });
+        let writer_task =
+            tokio::spawn(async move { offload.run(move || write_all(writer, queue)).await? });
         Ok(SnapshotSink::Thread { chunks, writer_task })
     }
 
@@ -227,7 +224,7 @@ impl SnapshotStore {
                 };
                 Ok(Some((meta, SnapshotData::File(file))))
             }
-            Self::Meta { meta, key } => match meta.get(key)? {
+            Self::Meta { meta, key } => match meta.get(key) {
                 Some(value) => Ok(Some(decode_from_meta_store(value.into())?)),
                 None => Ok(None),
             },
@@ -235,33 +232,8 @@ impl SnapshotStore {
         }
     }
 
-    /// Returns the index of the snapshot that precedes this one.
-    pub(crate) fn previous_index(&self, snapshot: &SnapshotData) -> io::Result<Option<LogIndex>> {
-        match (self, snapshot) {
-            (Self::Files { snapshots, .. }, SnapshotData::File(file)) => {
-                Ok(snapshots.previous_index(file)?)
-            }
-            _ => Ok(None),
-        }
-    }
-
-    /// Lists the files that were quarantined (set aside) as corrupt.
-    pub(crate) fn quarantined(&self) -> io::Result<Vec<PathBuf>> {
-        match self {
-            Self::Files { snapshots, .. } => Ok(snapshots.quarantined()?),
-            Self::Meta { .. } | Self::Streamed { .. } => Ok(Vec::new()),
-        }
-    }
-
-    /// Quarantines a corrupt snapshot. Returns false if the store does not support that.
-    pub(crate) fn quarantine(&self, snapshot: &SnapshotData) -> io::Result<bool> {
-        match (self, snapshot) {
-            (Self::Files { snapshots, .. }, SnapshotData::File(file)) => {
-                snapshots.quarantine(file)?;
-                Ok(true)
-            }
-            _ => Ok(false),
-        }
+    pub(crate) fn files(&self) -> Option<&Snapshots> {
+        if let Self::Files { snapshots, .. } = self { Some(snapshots) } else { None }
     }
 
     /// Feeds a snapshot to `loader`, off the node thread if possible. The inner error means that
@@ -296,7 +268,7 @@ pub(crate) enum SnapshotSink {
     /// A buffer, for the metadata store.
     Bytes(Vec<u8>),
     /// A file that is written on the calling thread.
-    Inline { writer: Box<VerifyingWriter>, snapshots: Snapshots },
+    Inline(Box<VerifyingWriter>),
     /// A file that is written by another thread.
     Thread {
         chunks: mpsc::Sender<WriterMessage>,
@@ -326,7 +298,7 @@ impl SnapshotSink {
         match self {
             Self::Bytes(bytes) => bytes.append(chunk),
             Self::Stream(sender) => sender.send(Some(std::mem::take(chunk).into())).await,
-            Self::Inline { writer, .. } => {
+            Self::Inline(writer) => {
                 writer.write(chunk, is_inside_record)?;
                 chunk.clear();
             }
@@ -354,9 +326,7 @@ impl SnapshotSink {
                 sender.send(None).await;
                 Ok(SnapshotData::Bytes(Bytes::new()))
             }
-            Self::Inline { writer, snapshots } => {
-                Ok(SnapshotData::File(finish_and_prune(*writer, &snapshots)?))
-            }
+            Self::Inline(writer) => Ok(SnapshotData::File(finish_and_prune(*writer)?)),
             Self::Thread { chunks, writer_task } => {
                 // If the thread has failed, its result carries the error.
                 let _ = chunks.send(WriterMessage::End).await;
@@ -373,7 +343,6 @@ fn writer_stopped_error() -> io::Error {
 /// Writes chunks until `End`. Abandons the file if the channel closes first.
 fn write_all(
     mut writer: VerifyingWriter,
-    snapshots: &Snapshots,
     mut queue: mpsc::Receiver<WriterMessage>,
 ) -> io::Result<SnapshotFile> {
     loop {
@@ -393,12 +362,13 @@ fn write_all(
             }
         }
     }
-    finish_and_prune(writer, snapshots)
+    finish_and_prune(writer)
 }
 
 /// A snapshot file that is being written, and its verification.
 pub(crate) struct VerifyingWriter {
     file: SnapshotWriter,
+    snapshots: Snapshots,
     verifier: Option<Box<dyn SnapshotVerifier>>,
 }
 
@@ -416,13 +386,13 @@ fn verification_error(error: &anyhow::Error) -> io::Error {
 }
 
 /// Completes the verification and the file, then deletes old snapshots.
-fn finish_and_prune(writer: VerifyingWriter, snapshots: &Snapshots) -> io::Result<SnapshotFile> {
+fn finish_and_prune(writer: VerifyingWriter) -> io::Result<SnapshotFile> {
     if let Some(Err(error)) = writer.verifier.map(SnapshotVerifier::finish) {
         writer.file.abandon()?;
         return Err(verification_error(&error));
     }
     let file = writer.file.finish()?;
-    snapshots.prune(RETAINED_FILES)?;
+    writer.snapshots.prune(RETAINED_FILES)?;
     Ok(file)
 }
 

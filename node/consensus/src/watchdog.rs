@@ -20,11 +20,12 @@ use std::time::Duration;
 use quoris_bus::{Peers, TrafficClass};
 use quoris_env::{ThreadSpawner, next_tick};
 use quoris_proto::raft as wire;
-use quoris_types::{GroupId, RaftId};
+use quoris_types::{RaftId, Term};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use crate::disk_health::DiskHealth;
+use crate::raft_state::RaftState;
 
 /// Unanswered heartbeats per follower. More would only add to the backlog of an overloaded
 /// follower.
@@ -37,7 +38,7 @@ pub struct StallWatchdog(Arc<Shared>);
 struct Shared {
     stall_max_ms: AtomicU64,
     disk_health: DiskHealth,
-    groups: Mutex<BTreeMap<GroupId, WatchedGroup>>,
+    groups: Mutex<BTreeMap<String, WatchedGroup>>,
     /// Signaled when the node thread sends heartbeats at a new interval, or after a time without.
     is_needed: Notify,
 }
@@ -53,9 +54,9 @@ struct WatchedGroup {
 
 /// A heartbeat to one member.
 #[derive(Clone)]
-pub(crate) struct Heartbeat {
-    pub(crate) vote: wire::Vote,
-    pub(crate) route: wire::Route,
+struct Heartbeat {
+    vote: wire::Vote,
+    route: wire::Route,
 }
 
 impl StallWatchdog {
@@ -97,39 +98,63 @@ impl StallWatchdog {
             Err(error) => tracing::error!(%error, "failed to start the heartbeat watchdog thread"),
         }
     }
+}
 
-    pub(crate) fn register(&self, group: &GroupId) {
-        self.0.groups().insert(group.clone(), WatchedGroup::default());
+/// Keeps the heartbeats of the watchdog, if there is one, consistent with a group's leadership.
+#[derive(Clone)]
+pub(crate) struct StallHeartbeats {
+    pub(crate) watchdog: Option<StallWatchdog>,
+    /// A route from this node.
+    route: wire::Route,
+}
+
+impl StallHeartbeats {
+    pub(crate) fn register(watchdog: Option<StallWatchdog>, route: wire::Route) -> Self {
+        if let Some(watchdog) = &watchdog {
+            watchdog.0.groups().insert(route.group_id.clone(), WatchedGroup::default());
+        }
+        Self { watchdog, route }
     }
 
-    pub(crate) fn unregister(&self, group: &GroupId) {
-        self.0.groups().remove(group);
-    }
-
-    /// Sets the heartbeats to send for `group` during a stall. Empty unless this node is the
-    /// leader.
-    pub(crate) fn set_heartbeats(&self, group: &GroupId, heartbeats: Vec<Heartbeat>) {
-        if let Some(watched) = self.0.groups().get_mut(group) {
-            watched.interval = watched.interval.filter(|_| !heartbeats.is_empty());
-            watched.heartbeats = heartbeats;
+    pub(crate) fn unregister(&self) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.0.groups().remove(&self.route.group_id);
         }
     }
 
-    /// Called by the node thread once per `interval` while it leads `group`.
-    pub(crate) fn record_progress(&self, group: &GroupId, interval: Duration) {
-        if let Some(watched) = self.0.groups().get_mut(group)
+    /// Sets a heartbeat for every other voter if this node leads `leader_term`, and none otherwise.
+    pub(crate) fn update(&self, state: &RaftState, leader_term: Option<Term>) {
+        let Some(watchdog) = &self.watchdog else { return };
+        let mut groups = watchdog.0.groups();
+        let Some(watched) = groups.get_mut(&self.route.group_id) else { return };
+        watched.heartbeats.clear();
+        if let Some(term) = leader_term.filter(|_| state.fault.is_none()) {
+            let vote = wire::Vote { term: term.0, node: self.route.from, committed: true };
+            // Learners never campaign, and in the topology group most nodes are learners.
+            for &to in state.voters.iter().filter(|voter| **voter != self.route.from) {
+                let route = wire::Route { to, ..self.route.clone() };
+                watched.heartbeats.push(Heartbeat { vote, route });
+            }
+        }
+        watched.interval = watched.interval.filter(|_| !watched.heartbeats.is_empty());
+    }
+
+    /// Called by the node thread once per `interval` while it leads the group.
+    pub(crate) fn record_progress(&self, interval: Duration) {
+        if let Some(watchdog) = &self.watchdog
+            && let Some(watched) = watchdog.0.groups().get_mut(&self.route.group_id)
             && !watched.heartbeats.is_empty()
         {
             watched.progress_seen_at = None;
             if watched.interval.replace(interval) != Some(interval) {
-                self.0.is_needed.notify_one();
+                watchdog.0.is_needed.notify_one();
             }
         }
     }
 }
 
 impl Shared {
-    fn groups(&self) -> MutexGuard<'_, BTreeMap<GroupId, WatchedGroup>> {
+    fn groups(&self) -> MutexGuard<'_, BTreeMap<String, WatchedGroup>> {
         self.groups.lock().expect("the mutex is not poisoned")
     }
 

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use prost::Message as _;
 use quoris_bus::TrafficClass;
+use quoris_consensus::{MUTED_LOG_TARGETS, NOISY_LOG_TARGETS};
 use quoris_proto::raft as wire;
 use quoris_storage::{SnapshotMeta, Snapshots};
 use quoris_types::{LogIndex, RaftId, Term};
@@ -128,4 +129,27 @@ fn commit_indexes_in_append_requests_do_not_end_the_catch_up() {
             assert!(node.group.is_catching_up());
         }
     });
+}
+
+/// Cargo only warns if openraft asks for a version that the patch does not provide.
+#[test]
+fn openraft_uses_the_histogram_stub() {
+    let packages = include_str!("../../../Cargo.lock").split("[[");
+    let found: Vec<_> = packages.filter(|it| it.contains("name = \"base2histogram\"")).collect();
+    let is_stub = |it: &str| it.starts_with("package") && !it.contains("source =");
+    assert!(matches!(found[..], [package] if is_stub(package)), "{found:?}");
+}
+
+/// `tracing` names each log statement `event <file>:<line>`, and its target is the module's path.
+#[test]
+fn filtered_log_targets_are_openraft_modules_that_log() {
+    let program = std::fs::read(std::env::current_exe().unwrap()).unwrap();
+    let program = String::from_utf8_lossy(&program);
+    let files = program.split("event ").filter_map(|rest| rest.split(':').next());
+    let files: Vec<_> =
+        files.filter_map(|file| file.rsplit_once("/openraft")?.1.split_once("/src/")).collect();
+    for target in NOISY_LOG_TARGETS.into_iter().chain(MUTED_LOG_TARGETS) {
+        let module = target.strip_prefix("openraft::").unwrap().replace("::", "/");
+        assert!(files.iter().any(|(_, file)| file.starts_with(&module)), "{target} does not log");
+    }
 }

@@ -69,13 +69,13 @@ impl Machine {
             let listener = Tcp.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
             bound.send(listener.local_addr().unwrap()).unwrap();
             let bus = Bus {
-                groups: Registry::new(),
+                groups: Registry::default(),
                 admin: Rc::new(EchoAdmin { me: id, announcements: Rc::default() }),
                 pubsub: Some(Rc::new(EchoPubSub)),
                 migrations: None,
                 forwarding: None,
                 peers: bus_peers,
-                admission: Admission::new(timing),
+                admission: Admission::new(timing, quoris_bus::UNAUTHENTICATED_MAX),
             };
             let stopped = queue.for_each(async |job: Box<dyn FnOnce() + Send>| job());
             bus.serve::<Tcp>(listener, stopped).await.unwrap();

@@ -77,7 +77,7 @@ pub struct Env<T: Transport> {
     /// Measures the operations of `disk` and `meta`.
     pub disk_monitor: DiskMonitor,
     /// Stores votes, the topology and the node's cluster state.
-    pub meta: Arc<dyn Meta>,
+    pub meta: Arc<Meta>,
     /// The locked data directory and the node id.
     pub data: Rc<DataDir>,
     pub clock: Rc<dyn Clock>,

@@ -32,7 +32,7 @@ use quoris_env::{
 use quoris_gateway::Ports;
 use quoris_gateway::process::Process;
 use quoris_shard::{ENGINE_VERSION, Shard};
-use quoris_storage::{Compaction, DataDir, Disk, DiskMeta, Meta, RealDisk, disk, open_meta};
+use quoris_storage::{Compaction, DataDir, Disk, Meta, RealDisk, disk, open_meta};
 
 use self::nodes::Supervisor;
 use self::service_manager::ServiceManager;
@@ -102,7 +102,7 @@ fn check_persistence(configs: &[Config]) -> Result<(), StartError> {
             None
         });
         is_confirmed |= opened.is_some();
-        let meta = opened.as_ref().map(|(meta, _lock)| meta as &dyn Meta);
+        let meta = opened.as_ref().map(|(meta, _lock)| meta);
         match persistence::check(config, &*disk, meta) {
             Err(StartError::System { .. } | StartError::Import { .. }) => {}
             result => result?,
@@ -115,7 +115,7 @@ fn check_persistence(configs: &[Config]) -> Result<(), StartError> {
 fn open_existing_meta(
     disk: &Arc<dyn Disk>,
     config: &Config,
-) -> Result<Option<(DiskMeta, DataDir)>, StartError> {
+) -> Result<Option<(Meta, DataDir)>, StartError> {
     if !DataDir::is_initialized(&**disk, config.dir()) {
         return Ok(None);
     }

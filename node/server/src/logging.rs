@@ -15,6 +15,7 @@ use std::path::PathBuf;
 
 use quoris_admin::telemetry::ExportQueue;
 use quoris_config::{Config, LogFormat, LogLevel};
+use quoris_consensus::{MUTED_LOG_TARGETS, NOISY_LOG_TARGETS};
 use tracing::Subscriber;
 use tracing::level_filters::LevelFilter;
 use tracing_appender::non_blocking::{NonBlocking, WorkerGuard};
@@ -28,19 +29,9 @@ use self::forward::ForwardLayer;
 /// The `tracing` target prefix of the Quoris crates.
 const QUORIS_TARGET: &str = "quoris";
 
-/// The openraft targets that log every failed heartbeat or vote request, up to 200 times per
-/// second. Quoris logs the loss of a peer once, as an event.
-const NOISY_TARGETS: [&str; 3] =
-    ["openraft::core", "openraft::engine::handler", "openraft::replication"];
-
-/// The openraft targets that log an error for every call to a stopped group. Quoris logs the cause
-/// once.
-const MUTED_TARGETS: [&str; 2] = ["openraft::raft::raft_inner", "openraft::raft::stream_append"];
-
 /// The reason logging could not be initialized.
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
-    /// The log file cannot be opened.
     #[error("logfile: cannot open '{}': {source}", path.display())]
     Open { path: PathBuf, source: io::Error },
     /// A global subscriber is already installed.
@@ -115,8 +106,8 @@ fn level_filter(level: LogLevel) -> Targets {
     let noisy = if level == LogLevel::Debug { dependency_level } else { LevelFilter::ERROR };
     Targets::new()
         .with_target(QUORIS_TARGET, quoris_level)
-        .with_targets(NOISY_TARGETS.map(|target| (target, noisy)))
-        .with_targets(MUTED_TARGETS.map(|target| (target, LevelFilter::OFF)))
+        .with_targets(NOISY_LOG_TARGETS.map(|target| (target, noisy)))
+        .with_targets(MUTED_LOG_TARGETS.map(|target| (target, LevelFilter::OFF)))
         .with_default(dependency_level)
 }
 

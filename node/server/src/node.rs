@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ use quoris_env::{Clock, Env, Exit, StopHandle, ThreadSpawner, Transport};
 use quoris_gateway::users::{AclTable, load_configured};
 use quoris_gateway::{Listener, Listeners, Ports, Tls, UnixSocket};
 use quoris_shard::{
-    ApplyMonitor, ImportError, LazyFree, Loading, PendingSettings, RedisFiles, Shard, ShardMachine,
+    ApplyMonitor, ImportError, LazyFree, Loading, PendingSettings, Shard, ShardMachine,
     ShardMigrationHandler, bytes_on_disk, empty_engine, import_redis_data,
 };
 use quoris_storage::{Disk, LogOptions, LostWrites, read_file};
@@ -69,7 +69,7 @@ impl Node {
     ) -> Result<Node, StartError> {
         // A write of the previous run may have failed on a full disk.
         env.meta.resume()?;
-        persistence::check(&config, &*env.disk, Some(&*env.meta))?;
+        persistence::check(&config, &*env.disk, Some(&env.meta))?;
         // Bind the client ports first, because the cluster options depend on them.
         let bind_addrs = bind_addresses(&config).map_err(StartError::Bind)?;
         let tls = or_previous(Tls::start(&config, env).map(Rc::new), &mut process.files.tls)?;
@@ -87,12 +87,14 @@ impl Node {
         }
         // The persistent record of the node's cluster, its shard and the bus secret.
         let bootstrap_config = cluster.view.bootstrap_config();
-        let identity = Identity::load(bootstrap_config, &*env.meta, &*env.entropy)?;
+        let identity = Identity::load(bootstrap_config, &env.meta, &*env.entropy)?;
         let (bus_port, timing) = (cluster_bus_port(&config, ports), raft_timing(&config));
 
         // Create the shard, still empty, and the gateway that serves its clients.
         let shard = new_shard(&config, &cluster, &identity, stop.clone(), process.clock(env), env)?;
-        let (users, is_restart) = load_users(&config, &mut process.files)?;
+        let is_restart = process.files.users.is_some();
+        let users = load_configured(&config, quoris_commands::registry().catalog());
+        let users = or_previous(users, &mut process.files.users)?;
         let server_parts = ServerParts {
             config,
             identity,
@@ -126,7 +128,7 @@ impl Node {
             disk_health: cluster.fitness.disk().clone(),
             limits: env.limits.replication,
         };
-        let admission = Admission::with_limit(timing, process.unauthenticated_max);
+        let admission = Admission::new(timing, process.unauthenticated_max);
         let bus = BusListeners::open(&env.transport, &bind_addrs, bus_port, || Bus {
             groups: group_env.registry.clone(),
             admin: Rc::new(ClusterAdmin(Rc::clone(&cluster))),
@@ -141,9 +143,9 @@ impl Node {
         // Load the data and start the shard's Raft group, then the cluster layer.
         server.start_client_tasks(&mut tasks);
         tasks.spawn_local(Loading::run(Rc::clone(&shard)));
-        let (dir, redis_files) = data_paths(&server);
+        let files = redis_files(&server.gateway.config.borrow());
         let accept_while_loading =
-            server.shard.loading().begin(bytes_on_disk(&*env.disk, &dir, &redis_files));
+            server.shard.loading().begin(bytes_on_disk(&*env.disk, &files.dir, &files));
         if accept_while_loading {
             accept_clients(&server, unopened.take(), &mut tasks);
         }
@@ -303,13 +305,6 @@ fn accept_clients(
     }
 }
 
-/// Returns the configured users, and whether this process has loaded them before.
-fn load_users(config: &Config, files: &mut StartupFiles) -> Result<(AclTable, bool), StartError> {
-    let is_restart = files.users.is_some();
-    let users = load_configured(config, quoris_commands::registry().catalog());
-    Ok((or_previous(users, &mut files.users)?, is_restart))
-}
-
 /// Creates an empty shard.
 fn new_shard<T: Transport>(
     config: &Config,
@@ -367,7 +362,7 @@ fn load_cluster<T: Transport>(
     let secret = or_previous(configured_secret(config, &*env.disk), &mut process.files.secret)?;
     let local = options.address.to_address();
     let bootstrap_config =
-        BootstrapConfig::load(&env.disk, &*env.meta, &env.data, &local, secret, &*env.entropy)?;
+        BootstrapConfig::load(&env.disk, &env.meta, &env.data, &local, secret, &*env.entropy)?;
     let addresses = Addresses::default();
     let address_book = Arc::new(addresses.clone());
     let encryption = bus_encryption(config, bootstrap_config.is_bus_encrypted());
@@ -413,12 +408,6 @@ fn configured_secret(config: &Config, disk: &dyn Disk) -> Result<Option<Secret>,
     secret.map(Some).ok_or_else(|| invalid("not a line of visible ASCII characters".to_owned()))
 }
 
-/// Returns the data directory and the Redis RDB and AOF files that a new node imports from it.
-fn data_paths(server: &Server) -> (PathBuf, RedisFiles) {
-    let files = redis_files(&server.gateway.config.borrow());
-    (files.dir.clone(), files)
-}
-
 /// Imports the Redis files of a new node, if any, and starts the shard's Raft group. A stop request
 /// cancels the loading.
 async fn start_shard(
@@ -427,20 +416,16 @@ async fn start_shard(
     env: &consensus::GroupEnv,
     log_options: LogOptions,
 ) -> Result<GroupHandle, StartError> {
-    let (dir, redis_files) = data_paths(server);
+    let files = redis_files(&server.gateway.config.borrow());
+    let dir = files.dir.clone();
     let state_machine = Rc::new(RefCell::new(ShardMachine::new(&server.shard)));
     let options = group_options(server, log_options);
     let seeds = Seeds { hash: server.identity.hash_seed };
-    let is_first_start = persistence::is_first_start(&*env.meta);
+    let is_first_start = persistence::is_first_start(&env.meta);
     let start = async {
-        let imported = import_redis_data(
-            &server.shard,
-            (&redis_files, seeds),
-            is_first_start,
-            &options,
-            &env.disk,
-        )
-        .await;
+        let imported =
+            import_redis_data(&server.shard, (&files, seeds), is_first_start, &options, &env.disk)
+                .await;
         imported.map_err(|ImportError { path, reason }| StartError::Import { path, reason })?;
         Ok::<_, StartError>(
             GroupHandle::start(options, state_machine, on_proposal_failure, env).await,
@@ -456,7 +441,7 @@ async fn start_shard(
         }
     };
     if result.is_ok() {
-        persistence::record(&server.gateway.config.borrow(), &*env.meta);
+        persistence::record(&server.gateway.config.borrow(), &env.meta);
     }
     result.map_err(|source| match source {
         GroupError::Gap(error) => {

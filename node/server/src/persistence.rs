@@ -20,12 +20,12 @@ const HAS_LOG_KEY: &[u8] = b"has-log";
 pub(crate) fn check(
     config: &Config,
     disk: &dyn Disk,
-    meta: Option<&dyn Meta>,
+    meta: Option<&Meta>,
 ) -> Result<(), StartError> {
     let dir = config.dir().to_owned();
     let read_error = |source| StartError::System { operation: "read the data directory", source };
     if !config.is_in_memory() {
-        if meta.map_or(Ok(false), was_in_memory).map_err(read_error)? {
+        if meta.is_some_and(was_in_memory) {
             return Err(StartError::OtherPersistence { dir, created_with: Persistence::None });
         }
         return Ok(());
@@ -33,7 +33,7 @@ pub(crate) fn check(
     if has_log_or_snapshot(disk, &dir.join("aof"), &dir.join("snapshots")).map_err(read_error)? {
         return Err(StartError::HoldsData { dir });
     }
-    if meta.map_or(Ok(None), |meta| meta.get(HAS_LOG_KEY))?.is_some() {
+    if !meta.is_none_or(is_first_start) {
         return Err(StartError::OtherPersistence { dir, created_with: Persistence::Aof });
     }
     match redis_files(config).first_existing(disk) {
@@ -46,9 +46,9 @@ pub(crate) fn check(
 /// Records durably that the node has started its shard with a log, so that [`check`] can tell even
 /// if the log is deleted. A shard in memory leaves its own record, which [`was_in_memory`] reads.
 /// After a failure, the next start tries again.
-pub(crate) fn record(config: &Config, meta: &dyn Meta) {
+pub(crate) fn record(config: &Config, meta: &Meta) {
     if !config.is_in_memory()
-        && matches!(meta.get(HAS_LOG_KEY), Ok(None))
+        && is_first_start(meta)
         && let Err(error) = meta.put_durable(HAS_LOG_KEY, &[])
     {
         tracing::warn!(%error, "failed to record the value of persistence");
@@ -56,6 +56,6 @@ pub(crate) fn record(config: &Config, meta: &dyn Meta) {
 }
 
 /// Whether [`record`] has never succeeded in this data directory.
-pub(crate) fn is_first_start(meta: &dyn Meta) -> bool {
-    !matches!(meta.get(HAS_LOG_KEY), Ok(Some(_)))
+pub(crate) fn is_first_start(meta: &Meta) -> bool {
+    meta.get(HAS_LOG_KEY).is_none()
 }

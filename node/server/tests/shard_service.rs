@@ -255,9 +255,9 @@ impl TestShard {
         );
         let address = options.address.to_address();
         let bootstrap =
-            BootstrapConfig::load(&env.disk, &*env.meta, &env.data, &address, None, &*env.entropy)
+            BootstrapConfig::load(&env.disk, &env.meta, &env.data, &address, None, &*env.entropy)
                 .expect("the directory is empty");
-        let identity = Identity::load(&bootstrap, &*env.meta, &*env.entropy).expect("it is new");
+        let identity = Identity::load(&bootstrap, &env.meta, &*env.entropy).expect("it is new");
         let encryption = settings::bus_encryption(&config, false);
         let (addresses, tls) =
             (Addresses::default(), BusTls::new(&bootstrap.secrets(), encryption, env.offload));

@@ -116,18 +116,6 @@ pub(crate) fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Re
     replace_with_mode(disk, (&path.with_extension("tmp"), path), bytes, OpenMode::Truncate)
 }
 
-/// Like [`replace_file`], for a file that several processes replace. `writer` is unique among them
-/// and names the temporary file. The last rename wins.
-pub(crate) fn replace_shared_file(
-    disk: &dyn Disk,
-    path: &Path,
-    writer: &str,
-    bytes: &[u8],
-) -> io::Result<()> {
-    let temporary = path.with_extension(format!("{writer}.tmp"));
-    replace_with_mode(disk, (&temporary, path), bytes, OpenMode::Truncate)
-}
-
 /// Atomically replaces a file that holds a secret, with mode 0600. Durable on return.
 ///
 /// # Errors
@@ -141,7 +129,8 @@ pub fn replace_private_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::R
     replace_with_mode(disk, (&temporary, path), bytes, OpenMode::TruncatePrivate)
 }
 
-fn replace_with_mode(
+/// Like [`replace_file`]. Concurrent writers need different `temporary` files; the last rename wins.
+pub(crate) fn replace_with_mode(
     disk: &dyn Disk,
     (temporary, path): (&Path, &Path),
     bytes: &[u8],

@@ -15,6 +15,8 @@
 
 use std::io;
 
+use bytes::Buf as _;
+
 use crate::disk::DiskFile;
 
 /// Bytes before the body.
@@ -50,33 +52,8 @@ pub(crate) fn encode_length(body_bytes: usize) -> [u8; 4] {
     u32::try_from(body_bytes).expect("the caller limits a body to u32::MAX bytes").to_le_bytes()
 }
 
-/// Incremental checksum of a frame that is written in chunks.
-pub(crate) struct FrameChecksum(u32);
-
-impl FrameChecksum {
-    /// Starts with the first bytes of the frame: the header with its length filled in, and
-    /// optionally part of the body.
-    pub fn begin(position: FramePosition, frame: &[u8]) -> FrameChecksum {
-        let (header, body) = frame.split_at(HEADER_BYTES);
-        FrameChecksum(checksum(
-            position,
-            header[..4].try_into().expect("the slice has four bytes"),
-            body,
-        ))
-    }
-
-    /// Adds more of the body.
-    pub fn add(&mut self, chunk: &[u8]) {
-        self.0 = crc32c::crc32c_append(self.0, chunk);
-    }
-
-    /// Fills in the checksum in the frame's header.
-    pub fn finish(self, frame: &mut [u8]) {
-        frame[4..HEADER_BYTES].copy_from_slice(&self.0.to_le_bytes());
-    }
-}
-
-fn checksum(position: FramePosition, len: [u8; 4], body: &[u8]) -> u32 {
+/// The CRC-32C of a frame. It can be continued if `body` is only the start of the body.
+pub(crate) fn checksum(position: FramePosition, len: [u8; 4], body: &[u8]) -> u32 {
     let mut prefix = [0; 20];
     prefix[..8].copy_from_slice(&position.file_number.to_le_bytes());
     prefix[8..16].copy_from_slice(&position.offset.to_le_bytes());
@@ -85,11 +62,8 @@ fn checksum(position: FramePosition, len: [u8; 4], body: &[u8]) -> u32 {
 }
 
 /// Returns the body's length and the stored checksum.
-fn decode_header(bytes: &[u8]) -> (usize, u32) {
-    let read_u32 = |pos: usize| {
-        u32::from_le_bytes(bytes[pos..pos + 4].try_into().expect("the slice has four bytes"))
-    };
-    (read_u32(0) as usize, read_u32(4))
+fn decode_header(mut bytes: &[u8]) -> (usize, u32) {
+    (bytes.get_u32_le() as usize, bytes.get_u32_le())
 }
 
 /// Result of [`Reader::next`].

@@ -24,8 +24,7 @@ const DATA_ENTRIES: [&str; 6] =
 /// Why a data directory was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// An I/O operation failed.
-    #[error("{path}: cannot {action}: {source}; check the directory's permissions and device", path = path.display())]
+    #[error("{path}: cannot {action}: {source}; check the directory's permissions and device")]
     Io {
         /// The failed operation, as a verb phrase.
         action: &'static str,
@@ -33,30 +32,25 @@ pub enum IdentityError {
         source: io::Error,
     },
     /// Another process runs on this directory.
-    #[error("{path}: locked by a running node; stop it or choose another directory", path = path.display())]
-    InUse {
-        /// The lock file.
-        path: PathBuf,
-    },
-    /// `node.id` does not contain a valid id.
-    #[error("{path}: not a node id of 40 hexadecimal digits; restore it from a backup or choose an empty directory", path = path.display())]
-    Corrupt {
-        /// The identity file.
-        path: PathBuf,
-    },
+    #[error("{path}: locked by a running node; stop it or choose another directory")]
+    InUse { path: PathBuf },
+    #[error(
+        "{path}: not a node id of 40 hexadecimal digits; restore it from a backup or choose an empty directory"
+    )]
+    Corrupt { path: PathBuf },
     /// `node.id` has no format version, so the directory is from before the first release.
     #[error(
         "{path}: written by a development build, and left unchanged; to carry the data over, run \
          SAVE with that build, start this release on an empty directory, and load the newest file \
-         in each shard leader's snapshots/ with `cluster-cli restore --replace FILE`",
-        path = path.display()
+         in each shard leader's snapshots/ with `cluster-cli restore --replace FILE`"
     )]
     DevelopmentBuild { path: PathBuf },
     /// The directory has another format version.
-    #[error("{path}: this release reads only {FORMAT_LINE}; start the release that wrote it", path = path.display())]
+    #[error("{path}: this release reads only {FORMAT_LINE}; start the release that wrote it")]
     OtherFormat { path: PathBuf },
-    /// The directory has data but no `node.id`.
-    #[error("{path}: there is data but no {ID_FILE} beside it; restore {ID_FILE} from a backup or choose an empty directory", path = path.display())]
+    #[error(
+        "{path}: there is data but no {ID_FILE} beside it; restore {ID_FILE} from a backup or choose an empty directory"
+    )]
     MissingId {
         /// The first data file or directory found.
         path: PathBuf,

@@ -34,15 +34,15 @@
 //!
 //! ```
 //! use std::path::Path;
-//! use quoris_storage::{DiskMeta, MemoryDisk, Meta};
+//! use quoris_storage::{MemoryDisk, Meta};
 //!
 //! let disk = MemoryDisk::new();
-//! let meta = DiskMeta::open(disk.mount(), Path::new("/meta")).unwrap();
+//! let meta = Meta::open(disk.mount(), Path::new("/meta")).unwrap();
 //! meta.put_durable(b"vote", b"7").unwrap();
 //!
 //! disk.crash(1);
-//! let meta = DiskMeta::open(disk.mount(), Path::new("/meta")).unwrap();
-//! assert_eq!(meta.get(b"vote").unwrap(), Some(b"7".to_vec()));
+//! let meta = Meta::open(disk.mount(), Path::new("/meta")).unwrap();
+//! assert_eq!(meta.get(b"vote"), Some(b"7".to_vec()));
 //! ```
 
 pub mod disk;
@@ -70,7 +70,7 @@ pub use log::{
     Timeline,
 };
 pub use lost_writes::{DiscardedEntries, LostWrites};
-pub use meta::{Compaction, DiskMeta, Meta, MetaError, open_meta};
+pub use meta::{Compaction, Meta, MetaError, open_meta};
 pub use panic_isolation::{install_panic_isolation_hook, run_isolated};
 pub use snapshots::{
     PartialSnapshot, Preamble, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,

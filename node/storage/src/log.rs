@@ -114,7 +114,7 @@ use quoris_types::{LogIndex, LogPosition, Term};
 use self::cache::Cache;
 use self::index::{Run, SparseIndex};
 use self::purge_mark::{PurgeMark, PurgeMarkFile};
-use self::record::{PAYLOAD_BYTES_MAX, RecordHeader, StoredKind};
+use self::record::{PAYLOAD_BYTES_MAX, RecordHeader};
 use self::segment::{Segment, Spare};
 use crate::disk::Disk;
 use crate::frame::FramePosition;
@@ -476,7 +476,7 @@ impl Log {
         starts.retain(|start| is_same_history && start.index <= index);
         self.purged_term_starts = starts;
         self.purged = Some((index, term));
-        self.cache.purge(index);
+        self.cache.evict(index, 0);
         self.index.purge(index);
         if purges_all {
             self.last = self.purged;
@@ -520,8 +520,8 @@ impl Log {
     /// Returns a ticket that makes everything appended so far durable when it is run.
     pub fn sync_ticket(&self) -> SyncTicket {
         let file = self.segments.last().map(|newest| newest.file.clone());
-        SyncTicket::new(file, self.append_offset, self.sync.clone())
-            .with_last_entry(self.last, self.generation)
+        let last = self.last.map(|last| (last, self.generation));
+        SyncTicket { file, end_offset: self.append_offset, state: self.sync.clone(), last }
     }
 
     /// Bytes appended that no completed sync covers.
@@ -578,7 +578,7 @@ impl Log {
     ) -> Result<(), LogError> {
         let Segment { sequence, len: offset, .. } = self.segments[segment];
         self.buffer.clear();
-        let header = RecordHeader::control(StoredKind::Truncate, first_removed, Term(0));
+        let header = RecordHeader::truncation(first_removed);
         let unsynced = self.unsynced_bytes();
         record::encode(
             &mut self.buffer,

@@ -10,7 +10,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub use disk::{Compaction, DiskMeta};
+pub use disk::{Compaction, Meta};
 
 use crate::disk::Disk;
 use crate::identity::DataDir;
@@ -18,11 +18,7 @@ use crate::identity::DataDir;
 /// Why metadata could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum MetaError {
-    /// An I/O operation failed.
-    #[error(
-        "{path}: cannot {action}: {source}; check the device and its free space",
-        path = path.display()
-    )]
+    #[error("{path}: cannot {action}: {source}; check the device and its free space")]
     Io {
         /// The failed operation, as a verb phrase.
         action: &'static str,
@@ -32,19 +28,17 @@ pub enum MetaError {
     /// The directory has a node's data, but the metadata file is missing.
     #[error(
         "{path}: missing, although there is a log beside its directory; restore it from a backup, \
-         or empty the data directory and let this node be rebuilt by its peers",
-        path = path.display()
+         or empty the data directory and let this node be rebuilt by its peers"
     )]
     Missing { path: PathBuf },
     /// The file is corrupt or is not a metadata store.
     #[error(
         "{path}: damaged or not a metadata store ({detail}); restore the data directory from a \
-         backup, or empty it and let this node be rebuilt by its peers",
-        path = path.display()
+         backup, or empty it and let this node be rebuilt by its peers"
     )]
     Corrupt { path: PathBuf, detail: String },
     /// An earlier write or sync failed, so what is on disk is unknown.
-    #[error("{path}: not written because an earlier attempt failed ({detail})", path = path.display())]
+    #[error("{path}: not written because an earlier attempt failed ({detail})")]
     Failed {
         path: PathBuf,
         /// The kind of the earlier failure.
@@ -70,73 +64,17 @@ impl From<MetaError> for io::Error {
 ///
 /// # Errors
 /// [`MetaError::Missing`] if the directory has a node's data but no metadata, and the errors of
-/// [`DiskMeta::open`].
+/// [`Meta::open`].
 pub fn open_meta(
     disk: &Arc<dyn Disk>,
     data: &DataDir,
     compaction: Compaction,
-) -> Result<DiskMeta, MetaError> {
+) -> Result<Meta, MetaError> {
     let dir = data.meta_dir();
     let file = dir.join(disk::FILE_NAME);
-    let io_error = |source| MetaError::Io {
-        action: "inspect the directory",
-        path: data.path().into(),
-        source,
-    };
+    let io_error = |source| disk::io_error("inspect the directory", data.path())(source);
     if !disk.exists(&file).map_err(io_error)? && data.has_state(disk.as_ref()).map_err(io_error)? {
         return Err(MetaError::Missing { path: file });
     }
-    DiskMeta::open_with_compaction(Arc::clone(disk), &dir, compaction)
-}
-
-/// Keys and values, in ascending order of the key.
-pub type MetaPairs = Vec<(Vec<u8>, Vec<u8>)>;
-
-/// A durable, ordered map from bytes to bytes.
-pub trait Meta: Send + Sync + 'static {
-    /// The value of `key`.
-    ///
-    /// # Errors
-    /// [`MetaError::Io`] or [`MetaError::Corrupt`], as for all methods here.
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, MetaError>;
-
-    /// Sets the value of `key`; durable after the next flush.
-    ///
-    /// # Errors
-    /// [`MetaError::Io`], or [`MetaError::Failed`] after an earlier write or sync has failed.
-    fn put(&self, key: &[u8], value: &[u8]) -> Result<(), MetaError>;
-
-    /// Removes `key`, if it exists; durable after the next flush.
-    ///
-    /// # Errors
-    /// As [`Meta::put`].
-    fn delete(&self, key: &[u8]) -> Result<(), MetaError>;
-
-    /// The pairs whose key starts with `prefix`, in ascending order of the key.
-    ///
-    /// # Errors
-    /// As [`Meta::get`].
-    fn scan(&self, prefix: &[u8]) -> Result<MetaPairs, MetaError>;
-
-    /// Makes all earlier changes durable.
-    ///
-    /// # Errors
-    /// As [`Meta::put`].
-    fn flush(&self) -> Result<(), MetaError>;
-
-    /// After a failed write, replaces the file with the contents in memory, so that changes succeed
-    /// again. Does nothing if no write has failed.
-    ///
-    /// # Errors
-    /// [`MetaError::Io`] or [`MetaError::Failed`]. The call can be repeated.
-    fn resume(&self) -> Result<(), MetaError>;
-
-    /// Sets the value of `key`, durable on return.
-    ///
-    /// # Errors
-    /// As [`Meta::put`].
-    fn put_durable(&self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
-        self.put(key, value)?;
-        self.flush()
-    }
+    Meta::open_with_compaction(Arc::clone(disk), &dir, compaction)
 }

@@ -30,6 +30,7 @@ mod partial;
 mod preamble;
 mod writer;
 
+use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,7 +38,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quoris_types::{CRC64, LogIndex, Term};
 
-use self::format::Layout;
 pub use self::partial::PartialSnapshot;
 pub use self::preamble::Preamble;
 pub use self::writer::SnapshotWriter;
@@ -52,8 +52,7 @@ const INDEX_DIGITS: usize = 20;
 /// Why a snapshot could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// An I/O operation failed.
-    #[error("{path}: cannot {action}: {source}; check the device and its free space", path = path.display())]
+    #[error("{path}: cannot {action}: {source}; check the device and its free space")]
     Io {
         /// The failed operation, as a verb phrase.
         action: &'static str,
@@ -61,19 +60,22 @@ pub enum SnapshotError {
         source: io::Error,
     },
     /// The file is corrupt or is not a Quoris snapshot.
-    #[error("{path}: not a usable snapshot ({detail})", path = path.display())]
+    #[error("{path}: not a usable snapshot ({detail})")]
     Corrupt { path: PathBuf, detail: String },
     /// The file holds the state of another group.
-    #[error("{path}: a snapshot of group {found}, not of {expected}; move it away or choose another directory", path = path.display())]
+    #[error(
+        "{path}: a snapshot of group {found}, not of {expected}; move it away or choose another directory"
+    )]
     WrongGroup {
         path: PathBuf,
         /// The group in the file.
         found: String,
-        /// The group that was expected.
         expected: String,
     },
     /// A received chunk does not start where the previous one ended.
-    #[error("{path}: a chunk at byte {offset} was received where byte {expected} is next; resume there", path = path.display())]
+    #[error(
+        "{path}: a chunk at byte {offset} was received where byte {expected} is next; resume there"
+    )]
     Gap {
         /// The file being received.
         path: PathBuf,
@@ -126,26 +128,12 @@ impl Snapshots {
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, group: &str) -> Result<Snapshots, SnapshotError> {
         disk.create_dir_all(dir).map_err(io_error("create the directory", dir))?;
         let snapshots = Snapshots { disk, dir: dir.to_owned(), group: group.to_owned() };
-        for name in snapshots.names()? {
-            if Path::new(&name).extension().is_some_and(|it| it == "tmp" || it == "partial") {
-                snapshots.remove(&name)?;
-            }
+        for name in snapshots.names(&["tmp", "partial"])? {
+            snapshots.remove(&name)?;
         }
         // The log may be purged because of a snapshot found here, so its name must be durable.
         snapshots.disk.sync_dir(dir).map_err(io_error("sync the directory", dir))?;
         Ok(snapshots)
-    }
-
-    /// Starts writing a snapshot. A leftover file for the same position is replaced.
-    ///
-    /// # Errors
-    /// [`SnapshotError::Io`].
-    ///
-    /// # Panics
-    /// Panics if `meta` names a different group.
-    pub fn begin_write(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter, SnapshotError> {
-        assert_eq!(meta.group, self.group, "the snapshot must belong to this group");
-        SnapshotWriter::begin(self.clone(), meta)
     }
 
     /// Syncs a complete file and durably renames it to its final name.
@@ -164,7 +152,7 @@ impl Snapshots {
     /// # Errors
     /// [`SnapshotError::WrongGroup`], [`SnapshotError::Io`].
     pub fn latest(&self) -> Result<Option<SnapshotFile>, SnapshotError> {
-        for name in self.complete_names()?.iter().rev() {
+        for name in self.names(&["rdb"])?.iter().rev() {
             match self.open_file(name) {
                 Ok(snapshot) => return Ok(Some(snapshot)),
                 Err(error @ SnapshotError::Corrupt { .. }) => {
@@ -182,7 +170,7 @@ impl Snapshots {
     /// # Errors
     /// [`SnapshotError::Io`].
     pub fn prune(&self, keep: usize) -> Result<(), SnapshotError> {
-        let names = self.complete_names()?;
+        let names = self.names(&["rdb"])?;
         let excess = names.len().saturating_sub(keep);
         for name in &names[..excess] {
             self.remove(name)?;
@@ -190,21 +178,12 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Starts receiving a snapshot from a peer. A leftover file with the same `transfer_id` is
-    /// discarded.
-    ///
-    /// # Errors
-    /// [`SnapshotError::Io`].
-    pub fn begin_receive(&self, transfer_id: u64) -> Result<PartialSnapshot, SnapshotError> {
-        PartialSnapshot::begin(self.clone(), transfer_id)
-    }
-
     /// Copies `snapshot` into this directory, unless one for the same position is already there.
     ///
     /// # Errors
     /// [`SnapshotError::Io`], [`SnapshotError::Corrupt`].
     pub fn import(&self, snapshot: &SnapshotFile) -> Result<(), SnapshotError> {
-        if self.complete_names()?.contains(&file_name(&snapshot.meta)) {
+        if self.names(&["rdb"])?.contains(&file_name(&snapshot.meta)) {
             return Ok(());
         }
         let mut copy = self.begin_receive(snapshot.checksum()?)?;
@@ -232,7 +211,7 @@ impl Snapshots {
         file: Arc<dyn DiskFile>,
         path: &Path,
     ) -> Result<SnapshotFile, SnapshotError> {
-        let snapshot = SnapshotFile::read_header(file, path)?;
+        let snapshot = format::read_header(file, path)?;
         if snapshot.meta.group != self.group {
             let (found, expected) = (snapshot.meta.group, self.group.clone());
             return Err(SnapshotError::WrongGroup { path: path.to_owned(), found, expected });
@@ -240,16 +219,14 @@ impl Snapshots {
         Ok(snapshot)
     }
 
-    /// Names of complete snapshots, oldest first.
-    fn complete_names(&self) -> Result<Vec<String>, SnapshotError> {
-        let mut names = self.names()?;
-        names
-            .retain(|name| Path::new(name).extension().is_some_and(|extension| extension == "rdb"));
-        Ok(names)
-    }
-
-    fn names(&self) -> Result<Vec<String>, SnapshotError> {
-        self.disk.list(&self.dir).map_err(io_error("list the directory", &self.dir))
+    /// Names of the files with one of these extensions. Snapshots are listed oldest first.
+    fn names(&self, extensions: &[&str]) -> Result<Vec<String>, SnapshotError> {
+        let names = self.disk.list(&self.dir).map_err(io_error("list the directory", &self.dir))?;
+        let is_wanted = |extension: &OsStr| extensions.iter().any(|wanted| extension == *wanted);
+        Ok(names
+            .into_iter()
+            .filter(|it| Path::new(it).extension().is_some_and(is_wanted))
+            .collect())
     }
 
     fn remove(&self, name: &str) -> Result<(), SnapshotError> {
@@ -274,7 +251,7 @@ impl Snapshots {
         &self,
         snapshot: &SnapshotFile,
     ) -> Result<Option<LogIndex>, SnapshotError> {
-        let (name, names) = (file_name(&snapshot.meta), self.complete_names()?);
+        let (name, names) = (file_name(&snapshot.meta), self.names(&["rdb"])?);
         let previous = names.iter().rev().find(|other| **other < name);
         Ok(previous.and_then(|previous| previous.get(..INDEX_DIGITS)?.parse().ok()))
     }
@@ -284,11 +261,7 @@ impl Snapshots {
     /// # Errors
     /// [`SnapshotError::Io`].
     pub fn quarantined(&self) -> Result<Vec<PathBuf>, SnapshotError> {
-        let mut names = self.names()?;
-        names.retain(|name| {
-            Path::new(name).extension().is_some_and(|extension| extension == "damaged")
-        });
-        Ok(names.iter().rev().map(|name| self.dir.join(name)).collect())
+        Ok(self.names(&["damaged"])?.iter().rev().map(|name| self.dir.join(name)).collect())
     }
 
     /// Renames a corrupt snapshot to `*.rdb.damaged`, so that [`Snapshots::latest`] returns the
@@ -333,14 +306,7 @@ impl SnapshotFile {
     /// [`SnapshotError::Corrupt`] if the header is invalid, or [`SnapshotError::Io`].
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<SnapshotFile, SnapshotError> {
         let file = disk.open(path, OpenMode::Read).map_err(io_error("open the snapshot", path))?;
-        SnapshotFile::read_header(Arc::from(file), path)
-    }
-
-    fn read_header(file: Arc<dyn DiskFile>, path: &Path) -> Result<SnapshotFile, SnapshotError> {
-        let header =
-            format::read_header(file.as_ref()).map_err(io_error("read the snapshot", path))?;
-        let Layout { meta, state_offset, len } = header.map_err(|detail| corrupt(path, detail))?;
-        Ok(SnapshotFile { meta, path: path.to_owned(), file, state_offset, len })
+        format::read_header(Arc::from(file), path)
     }
 
     pub fn meta(&self) -> &SnapshotMeta {

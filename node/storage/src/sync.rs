@@ -146,33 +146,16 @@ impl SyncState {
 #[derive(Clone, Debug)]
 pub struct SyncTicket {
     /// The newest segment, if there is one.
-    file: Option<Arc<SegmentFile>>,
+    pub(crate) file: Option<Arc<SegmentFile>>,
     /// The append offset up to which the ticket makes the log durable.
-    end_offset: u64,
-    state: Arc<SyncState>,
+    pub(crate) end_offset: u64,
+    pub(crate) state: Arc<SyncState>,
     /// The last record that it covers, as `(index, term)`, and the log's truncation count when the
     /// ticket was made. A later truncation keeps the ticket from raising the watermark.
-    last: Option<((LogIndex, Term), Generation)>,
+    pub(crate) last: Option<((LogIndex, Term), Generation)>,
 }
 
 impl SyncTicket {
-    pub(crate) fn new(
-        file: Option<Arc<SegmentFile>>,
-        end_offset: u64,
-        state: Arc<SyncState>,
-    ) -> SyncTicket {
-        SyncTicket { file, end_offset, state, last: None }
-    }
-
-    /// Makes this ticket raise the watermark to `last` when it has run.
-    pub(crate) fn with_last_entry(
-        self,
-        last: Option<(LogIndex, Term)>,
-        generation: Generation,
-    ) -> SyncTicket {
-        SyncTicket { last: last.map(|last| (last, generation)), ..self }
-    }
-
     /// Makes everything that the ticket covers durable. Returns immediately if it already is.
     ///
     /// # Errors
@@ -228,10 +211,6 @@ impl SyncTicket {
     pub fn is_done(&self) -> bool {
         self.state.synced_offset() >= self.end_offset
     }
-
-    fn is_same_log(&self, other: &SyncTicket) -> bool {
-        Arc::ptr_eq(&self.state, &other.state)
-    }
 }
 
 type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -239,14 +218,6 @@ type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// Runs tickets and completes their callbacks according to a durability policy.
 #[derive(Clone)]
 pub struct Syncer(Mode);
-
-impl std::fmt::Debug for Syncer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Syncer")
-            .field("is_fsync_disabled", &self.is_fsync_disabled())
-            .finish_non_exhaustive()
-    }
-}
 
 /// A sync or a write for an external executor; see [`Syncer::external`].
 pub struct PendingSync(Job);
@@ -267,10 +238,6 @@ type Executor = Arc<dyn Fn(PendingSync) + Send + Sync>;
 
 #[derive(Clone)]
 enum Mode {
-    /// Syncs and completes on the calling thread.
-    Inline,
-    /// Completes once written, on the calling thread, and syncs only when forced.
-    InlineOnDemand,
     /// Completes when an external executor has run the sync.
     External(Executor),
     /// Like [`Mode::OnDemand`], with external executors instead of threads.
@@ -284,7 +251,7 @@ enum Mode {
 }
 
 /// Separate threads for syncs and for deferred writes, so that a write never waits behind a sync.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct Workers {
     syncs: Arc<Worker>,
     writes: Arc<Worker>,
@@ -329,7 +296,7 @@ impl Syncer {
     /// Syncs and completes within `submit`: for the simulation, where there are
     /// no threads.
     pub fn inline() -> Syncer {
-        Syncer(Mode::Inline)
+        Syncer::external(|job| PendingSync::run(vec![job]))
     }
 
     /// Passes every sync to `submit`, whose owner must [run](PendingSync::run) them in order. The
@@ -349,14 +316,15 @@ impl Syncer {
 
     /// Like [`Syncer::on_demand`], but writes and syncs on the calling thread.
     pub fn inline_on_demand() -> Syncer {
-        Syncer(Mode::InlineOnDemand)
+        let run = |job| PendingSync::run(vec![job]);
+        Syncer::external_on_demand(run, run)
     }
 
     /// Whether this syncer never syncs unless forced. The value for [`Log::set_fsync_disabled`].
     ///
     /// [`Log::set_fsync_disabled`]: crate::Log::set_fsync_disabled
     pub fn is_fsync_disabled(&self) -> bool {
-        matches!(self.0, Mode::InlineOnDemand | Mode::ExternalOnDemand { .. } | Mode::OnDemand(_))
+        matches!(self.0, Mode::ExternalOnDemand { .. } | Mode::OnDemand(_))
     }
 
     /// Submits a ticket. `callback` is called exactly once with the result, possibly on another
@@ -367,8 +335,7 @@ impl Syncer {
         callback: impl FnOnce(io::Result<()>) + Send + 'static,
     ) {
         match &self.0 {
-            Mode::Inline | Mode::External(_) | Mode::Always(_) => self.force(ticket, callback),
-            Mode::InlineOnDemand => callback(ticket.write_deferred()),
+            Mode::External(_) | Mode::Always(_) => self.force(ticket, callback),
             Mode::ExternalOnDemand { writes, .. } => {
                 writes(PendingSync(Job::write(ticket, Box::new(callback))));
             }
@@ -387,21 +354,16 @@ impl Syncer {
         ticket: SyncTicket,
         callback: impl FnOnce(io::Result<()>) + Send + 'static,
     ) {
+        let job = Job::sync(ticket, Some(Box::new(callback)));
         match &self.0 {
-            Mode::Inline | Mode::InlineOnDemand => callback(ticket.run()),
-            Mode::External(submit) | Mode::ExternalOnDemand { syncs: submit, .. } => {
-                submit(PendingSync(Job::sync(ticket, Some(Box::new(callback)))))
-            }
-            Mode::Always(worker) => worker.submit(Job::sync(ticket, Some(Box::new(callback)))),
-            Mode::EverySecond(workers) | Mode::OnDemand(workers) => {
-                workers.syncs.submit(Job::sync(ticket, Some(Box::new(callback))));
-            }
+            Mode::External(syncs) | Mode::ExternalOnDemand { syncs, .. } => syncs(PendingSync(job)),
+            Mode::Always(worker) => worker.submit(job),
+            Mode::EverySecond(workers) | Mode::OnDemand(workers) => workers.syncs.submit(job),
         }
     }
 }
 
 /// A thread with a queue. Dropping the last handle finishes the queue first.
-#[derive(Debug)]
 struct Worker {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -442,12 +404,6 @@ impl Job {
     }
 }
 
-impl std::fmt::Debug for Shared {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("waiting", &self.lock().waiting.len()).finish()
-    }
-}
-
 impl Worker {
     #[expect(clippy::disallowed_methods, reason = "fdatasync must not block the node thread")]
     fn start(name: &str, delay: Duration) -> io::Result<Arc<Worker>> {
@@ -468,7 +424,7 @@ impl Worker {
         let mut queue = self.shared.lock();
         match queue.waiting.last_mut() {
             Some(Job { ticket, callback: None, .. })
-                if job.callback.is_none() && ticket.is_same_log(&job.ticket) =>
+                if job.callback.is_none() && Arc::ptr_eq(&ticket.state, &job.ticket.state) =>
             {
                 debug_assert!(ticket.end_offset <= job.ticket.end_offset, "tickets come in order");
                 *ticket = job.ticket;

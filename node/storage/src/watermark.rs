@@ -29,6 +29,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Buf as _;
 use quoris_types::{LogIndex, LogPosition, Term};
 
 use crate::disk::{Disk, DiskFile, OpenMode, parent, rewrite_in_place};
@@ -282,9 +283,7 @@ fn encode(marks: &WatermarkContents) -> [u8; COPY_BYTES] {
 
 fn decode(copy: &[u8; COPY_BYTES]) -> Option<WatermarkContents> {
     let checksum = crc32c::crc32c(&copy[..BODY_BYTES]).to_le_bytes();
-    let word = |offset: usize| {
-        u64::from_le_bytes(copy[offset..offset + 8].try_into().expect("the slice has eight bytes"))
-    };
+    let word = |offset: usize| (&copy[offset..]).get_u64_le();
     let flag = |bit: u64| word(16) & bit != 0;
     let position =
         |offset: usize| LogPosition { term: Term(word(offset)), index: LogIndex(word(offset + 8)) };

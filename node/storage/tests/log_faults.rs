@@ -214,7 +214,7 @@ fn non_blocking_modes_complete_inline_and_differ_in_syncing() {
             outcome.unwrap();
             sender.send(std::thread::current().id()).unwrap();
         });
-        assert_eq!(receiver.try_recv(), Ok(current_thread), "{syncer:?}");
+        assert_eq!(receiver.try_recv(), Ok(current_thread), "syncs: {is_sync_expected}");
         drop(syncer);
         assert_eq!(ticket.is_done(), is_sync_expected);
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use quoris_storage::disk::Fault;
 use quoris_storage::{
-    Compaction, DataDir, Disk, DiskMeta, MemoryDisk, Meta, MetaError, OpenMode, RealDisk, open_meta,
+    Compaction, DataDir, Disk, MemoryDisk, Meta, MetaError, OpenMode, RealDisk, open_meta,
 };
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -37,13 +37,13 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     prop::collection::vec(op, 1..120)
 }
 
-fn content(meta: &dyn Meta) -> Pairs {
-    meta.scan(b"").unwrap().into_iter().collect()
+fn content(meta: &Meta) -> Pairs {
+    meta.scan(b"").into_iter().collect()
 }
 
 struct Harness {
     disk: MemoryDisk,
-    meta: DiskMeta,
+    meta: Meta,
     current: Pairs,
     /// The states that recovery may yield.
     possible: Vec<Pairs>,
@@ -96,7 +96,7 @@ impl Harness {
     fn crash(&mut self, seed: u64) {
         self.crash_seed = None;
         self.disk.crash(seed);
-        self.meta = DiskMeta::open(self.disk.mount(), Path::new(DIR)).unwrap();
+        self.meta = Meta::open(self.disk.mount(), Path::new(DIR)).unwrap();
         let recovered = content(&self.meta);
         assert!(self.possible.contains(&recovered), "recovery yielded an impossible state");
         self.possible = vec![recovered.clone()];
@@ -110,7 +110,7 @@ proptest! {
     #[test]
     fn crash_keeps_all_flushed_changes(ops in ops()) {
         let disk = MemoryDisk::new();
-        let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
+        let meta = Meta::open(disk.mount(), Path::new(DIR)).unwrap();
         let mut harness = Harness {
             disk, meta, current: Pairs::new(), possible: vec![Pairs::new()], crash_seed: None,
         };
@@ -124,7 +124,7 @@ proptest! {
 #[test]
 fn store_is_an_ordered_map_that_survives_reopening() {
     let disk = MemoryDisk::new();
-    let open = || DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
+    let open = || Meta::open(disk.mount(), Path::new(DIR)).unwrap();
     let meta = open();
     for key in ["b/2", "a/1", "b/1", "b", "c"] {
         meta.put(key.as_bytes(), format!("value of {key}").as_bytes()).unwrap();
@@ -135,21 +135,21 @@ fn store_is_an_ordered_map_that_survives_reopening() {
     meta.put_durable(b"z", &[0, 255]).unwrap();
     drop(meta);
     let meta = open();
-    assert_eq!(meta.get(b"c").unwrap(), Some(vec![]));
-    assert_eq!(meta.get(b"a/1").unwrap(), None);
-    assert_eq!(meta.get(b"z").unwrap(), Some(vec![0, 255]));
-    let scanned = meta.scan(b"b/").unwrap();
+    assert_eq!(meta.get(b"c"), Some(vec![]));
+    assert_eq!(meta.get(b"a/1"), None);
+    assert_eq!(meta.get(b"z"), Some(vec![0, 255]));
+    let scanned = meta.scan(b"b/");
     let expected = [("b/1", "value of b/1"), ("b/2", "value of b/2")];
     let expected = expected.map(|(key, value)| (key.into(), value.into()));
     assert_eq!(scanned, expected);
-    assert_eq!(meta.scan(b"").unwrap().len(), 5);
+    assert_eq!(meta.scan(b"").len(), 5);
 }
 
 #[test]
 fn writes_continue_during_background_compaction() {
     let directory = tempfile::tempdir().unwrap();
     let open = || {
-        DiskMeta::open_with_compaction(Arc::new(RealDisk), directory.path(), Compaction::Thread)
+        Meta::open_with_compaction(Arc::new(RealDisk), directory.path(), Compaction::Thread)
             .unwrap()
     };
     let mut expected = Pairs::new();
@@ -173,7 +173,7 @@ fn writes_continue_during_background_compaction() {
 #[test]
 fn failed_compaction_is_retried() {
     let directory = tempfile::tempdir().unwrap();
-    let meta = DiskMeta::open(Arc::new(RealDisk), directory.path()).unwrap();
+    let meta = Meta::open(Arc::new(RealDisk), directory.path()).unwrap();
     let blocking_dir = directory.path().join("meta.tmp");
     std::fs::create_dir(&blocking_dir).unwrap();
     let len = || std::fs::metadata(directory.path().join("meta.log")).unwrap().len();
@@ -188,28 +188,28 @@ fn failed_compaction_is_retried() {
 #[test]
 fn file_size_is_bounded_under_overwrites() {
     let disk = MemoryDisk::new();
-    let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
+    let meta = Meta::open(disk.mount(), Path::new(DIR)).unwrap();
     for round in 0..1000u32 {
         meta.put(b"vote", &[round.to_le_bytes(); 100].concat()).unwrap();
     }
     let file = disk.open(&Path::new(DIR).join("meta.log"), OpenMode::Read).unwrap();
     assert!(file.len().unwrap() < 130 * 1024);
-    assert_eq!(meta.get(b"vote").unwrap(), Some([999u32.to_le_bytes(); 100].concat()));
+    assert_eq!(meta.get(b"vote"), Some([999u32.to_le_bytes(); 100].concat()));
 }
 
 #[test]
 fn corruption_and_sync_failure_are_reported() {
     let disk = MemoryDisk::new();
     let path = Path::new(DIR).join("meta.log");
-    let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
+    let meta = Meta::open(disk.mount(), Path::new(DIR)).unwrap();
     meta.put_durable(b"a", b"1").unwrap();
     meta.put_durable(b"b", b"2").unwrap();
     disk.corrupt(&path, 20, 1).unwrap();
-    let error = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap_err();
+    let error = Meta::open(disk.mount(), Path::new(DIR)).err().unwrap();
     assert!(matches!(error, MetaError::Corrupt { .. }));
     assert!(error.to_string().starts_with("/data/meta/meta.log: damaged"), "{error}");
     disk.corrupt(&path, 20, 1).unwrap();
-    let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
+    let meta = Meta::open(disk.mount(), Path::new(DIR)).unwrap();
     disk.fail_syncs(Fault::Io, 1);
     assert!(matches!(meta.put_durable(b"c", b"3"), Err(MetaError::Io { .. })));
     assert!(matches!(meta.put_durable(b"c", b"3"), Err(MetaError::Failed { .. })));
@@ -218,7 +218,7 @@ fn corruption_and_sync_failure_are_reported() {
 #[test]
 fn writes_after_a_full_disk_report_the_same_kind_of_error() {
     let disk = MemoryDisk::new();
-    let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
+    let meta = Meta::open(disk.mount(), Path::new(DIR)).unwrap();
     disk.fail_writes(Fault::NoSpace, 1);
     for _ in 0..2 {
         let error = std::io::Error::from(meta.put(b"a", b"1").unwrap_err());
@@ -230,18 +230,18 @@ fn writes_after_a_full_disk_report_the_same_kind_of_error() {
 fn changes_recovered_after_a_failed_sync_survive_power_failure() {
     for seed in 0..20 {
         let disk = MemoryDisk::new();
-        let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
+        let meta = Meta::open(disk.mount(), Path::new(DIR)).unwrap();
         meta.put_durable(b"a", b"1").unwrap();
         disk.fail_syncs(Fault::Io, 1);
         assert!(meta.put_durable(b"b", b"2").is_err());
         disk.unmount();
-        let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
-        assert_eq!(meta.get(b"b").unwrap().as_deref(), Some(&b"2"[..]));
+        let meta = Meta::open(disk.mount(), Path::new(DIR)).unwrap();
+        assert_eq!(meta.get(b"b").as_deref(), Some(&b"2"[..]));
         meta.put_durable(b"c", b"3").unwrap();
         disk.crash(seed);
-        let meta = DiskMeta::open(disk.mount(), Path::new(DIR)).unwrap();
+        let meta = Meta::open(disk.mount(), Path::new(DIR)).unwrap();
         for (key, value) in [(b"a", b"1"), (b"b", b"2"), (b"c", b"3")] {
-            assert_eq!(meta.get(key).unwrap().as_deref(), Some(&value[..]), "seed {seed}");
+            assert_eq!(meta.get(key).as_deref(), Some(&value[..]), "seed {seed}");
         }
     }
 }
@@ -255,7 +255,7 @@ fn missing_metadata_next_to_a_log_is_an_error() {
     disk.create_dir_all(&data.aof_dir()).unwrap();
     drop(start().unwrap());
     disk.remove_file(Path::new("/data/meta/meta.log")).unwrap();
-    let error = start().unwrap_err();
+    let error = start().err().unwrap();
     assert!(matches!(&error, MetaError::Missing { .. }), "{error}");
     assert!(error.to_string().starts_with("/data/meta/meta.log: missing"), "{error}");
 }

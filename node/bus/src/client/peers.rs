@@ -65,6 +65,9 @@ pub trait AddressBook: Send + Sync {
 #[derive(Clone)]
 pub struct Peers(Arc<Inner>);
 
+type Links = BTreeMap<TrafficClass, Arc<Link>>;
+
+#[derive(Clone)]
 struct Inner {
     me: RaftId,
     inbound: InboundConnections,
@@ -78,7 +81,7 @@ struct Inner {
     timing: Timing,
     /// Seeds the jitter of backoffs.
     seeds: SeedSequence,
-    links: Mutex<BTreeMap<RaftId, BTreeMap<TrafficClass, Arc<Link>>>>,
+    links: Arc<Mutex<BTreeMap<RaftId, Links>>>,
 }
 
 impl Peers {
@@ -103,7 +106,7 @@ impl Peers {
             is_candidate_address: false,
             timing,
             seeds: SeedSequence::new(seed),
-            links: Mutex::default(),
+            links: Arc::default(),
         }))
     }
 
@@ -130,19 +133,8 @@ impl Peers {
     }
 
     fn without_connections(&self) -> Inner {
-        Inner {
-            me: self.0.me,
-            inbound: self.0.inbound.clone(),
-            fatal_requests: Arc::clone(&self.0.fatal_requests),
-            tls: self.0.tls.clone(),
-            address_book: Arc::clone(&self.0.address_book),
-            is_candidate_address: false,
-            dialer: Arc::clone(&self.0.dialer),
-            multiplexer: None,
-            timing: self.0.timing,
-            seeds: self.0.seeds.clone(),
-            links: Mutex::default(),
-        }
+        let inner = Inner::clone(&self.0);
+        Inner { is_candidate_address: false, multiplexer: None, links: Arc::default(), ..inner }
     }
 
     /// Whether the address is only a candidate, at which an unrelated node may be running.

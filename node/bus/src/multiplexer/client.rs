@@ -15,7 +15,7 @@ use tonic::body::Body;
 use tonic::codegen::http::Request;
 
 use super::{Multiplexer, Preface, TARGET_HEADER};
-use crate::client::dial::{Dial, Dialed};
+use crate::client::dial::Dialed;
 use crate::client::peers::origin;
 use crate::server::responder;
 use crate::tls::Credential;
@@ -63,13 +63,6 @@ impl Pool {
         let mut connections = self.connections.lock().expect("the mutex is not poisoned");
         connections.retain(|it| it.upgrade().is_some_and(|it| !it.dialed.sender.is_closed()));
         connections.iter().filter_map(Weak::upgrade).collect()
-    }
-
-    fn insert(&self, connection: &Arc<SharedConnection>) {
-        self.connections
-            .lock()
-            .expect("the mutex is not poisoned")
-            .push(Arc::downgrade(connection));
     }
 }
 
@@ -121,12 +114,18 @@ impl Multiplexer {
             let _dialing = timeout(peers.timing().rpc_timeout(), pool.dialing.lock()).await;
             found = search.resume().await;
             if found.is_none() {
-                let opened = self.open(peers.dialer(), (target, address), class, credential);
-                let Some(opened) = opened.await? else { return Ok(None) };
+                let (dialer, address) = (Arc::clone(peers.dialer()), address.to_owned());
+                let (credential, preface) =
+                    (credential.clone(), Preface::new(class, target, secret));
+                let dial = async move { dialer.dial_shared(&address, &credential, preface).await };
+                let Some(accepted) = self.threads[&class].run(dial).await? else { return Ok(None) };
+                let opened =
+                    Arc::new(SharedConnection { dialed: accepted, secret: secret.clone() });
                 // Callers that stopped waiting for the lock keep only the first of their connections.
                 found = search.resume().await;
                 if found.is_none() {
-                    pool.insert(&opened);
+                    let mut open = pool.connections.lock().expect("the mutex is not poisoned");
+                    open.push(Arc::downgrade(&opened));
                     return Ok(Some(opened));
                 }
             }
@@ -137,23 +136,5 @@ impl Multiplexer {
             peers.tls().track_outgoing(&connection.dialed.close_signal, Some(credential));
         }
         Ok(found)
-    }
-
-    async fn open(
-        &self,
-        dialer: &Arc<dyn Dial>,
-        (target, address): (RaftId, &str),
-        class: TrafficClass,
-        credential: &Arc<Credential>,
-    ) -> io::Result<Option<Arc<SharedConnection>>> {
-        let (dialer, address) = (Arc::clone(dialer), address.to_owned());
-        let credential = Arc::clone(credential);
-        let open = async move {
-            let preface = Preface::new(class, target, &credential.secret);
-            let accepted = dialer.dial_shared(&address, &credential, preface).await?;
-            let secret = credential.secret.clone();
-            Ok(accepted.map(|dialed| Arc::new(SharedConnection { dialed, secret })))
-        };
-        self.threads[&class].run(open).await
     }
 }

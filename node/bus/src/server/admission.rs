@@ -69,13 +69,9 @@ impl Shared {
 }
 
 impl Admission {
-    /// Connections get [`Timing::handshake_timeout`] to authenticate.
-    pub fn new(timing: Timing) -> Self {
-        Self::with_limit(timing, UNAUTHENTICATED_MAX)
-    }
-
-    /// Like [`Admission::new`], with `limit` tickets: for a process that is short of descriptors.
-    pub fn with_limit(timing: Timing, limit: usize) -> Self {
+    /// Connections get [`Timing::handshake_timeout`] to authenticate. `limit` is
+    /// [`UNAUTHENTICATED_MAX`], unless the process is short of descriptors.
+    pub fn new(timing: Timing, limit: usize) -> Self {
         Self(Arc::new(Shared {
             timeout: timing.handshake_timeout(),
             slots: Arc::new(Semaphore::new(limit)),
@@ -182,7 +178,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_flood_evicts_only_its_own_connections() {
-        let admission = Admission::new(Timing::default());
+        let admission = Admission::new(Timing::default(), UNAUTHENTICATED_MAX);
         let mut peer = admission.admit([10, 0, 0, 1].into()).await;
         for _ in 0..UNAUTHENTICATED_MAX * 4 {
             let mut ticket = admission.admit([10, 0, 0, 2].into()).await;

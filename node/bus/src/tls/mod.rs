@@ -143,32 +143,24 @@ impl BusTls {
         address: &str,
         credential: Option<&Credential>,
     ) -> io::Result<BusStream<S>> {
-        let result = self.try_connect(stream, credential).await;
-        self.log_handshake_result(address, result.as_ref().err(), "connect with TLS");
-        result
-    }
-
-    async fn try_connect<S: Stream>(
-        &self,
-        stream: S,
-        credential: Option<&Credential>,
-    ) -> io::Result<BusStream<S>> {
         let close_signal = Arc::new(CloseSignal::default());
         self.track_outgoing(&close_signal, credential);
         let peeked = Peeked::new(stream, None);
         let keys = credential.map(|credential| &credential.keys);
-        Ok(match keys.filter(|_| self.encrypts()) {
-            None => BusStream::plain(peeked, close_signal),
+        let result = match keys.filter(|_| self.encrypts()) {
+            None => Ok(BusStream::plain(peeked, close_signal)),
             Some(keys) => {
                 let connector = TlsConnector::from(Arc::clone(&keys.client));
                 // The name only selects the server's key. The key proves cluster membership, and
                 // each call names its target.
                 let name =
                     ServerName::try_from(keys.name.clone()).expect("the server name is valid");
-                let stream = self.run_handshake(connector.connect(name, peeked)).await?;
-                BusStream::encrypted(stream.into(), close_signal)
+                let stream = self.run_handshake(connector.connect(name, peeked)).await;
+                stream.map(|stream| BusStream::encrypted(stream.into(), close_signal))
             }
-        })
+        };
+        self.log_handshake_result(address, result.as_ref().err(), "connect with TLS");
+        result
     }
 
     /// Accepts a TLS or plaintext connection. Returns `None` if it is rejected. The accept loop

@@ -68,13 +68,13 @@ impl Keyring {
 
     /// Returns the stored keyring or, if there is none, one with the `initial` secret.
     pub(super) fn load(
-        meta: &dyn Meta,
+        meta: &Meta,
         data: &DataDir,
         initial: &quoris_bus::Secret,
         is_from_file: bool,
     ) -> Result<Self, BootstrapConfigError> {
         let initial = Secret(initial.reveal().to_owned());
-        let Some(bytes) = meta.get(KEYRING_KEY)? else { return Ok(Self::new(initial)) };
+        let Some(bytes) = meta.get(KEYRING_KEY) else { return Ok(Self::new(initial)) };
         // The parser's error is dropped because it may quote a secret.
         let keyring = serde_json::from_slice(&bytes).ok().filter(Self::is_valid);
         let keyring = keyring.ok_or_else(|| BootstrapConfigError::Corrupt {
@@ -93,7 +93,7 @@ impl Keyring {
     /// Replaces the keyring of a standalone node that adopts `plan`, without syncing. An invitation
     /// has the cluster's current secret, so it overrides a `configured` secret that differs.
     pub(super) fn reset(
-        meta: &dyn Meta,
+        meta: &Meta,
         plan: &Plan,
         configured: Option<&quoris_bus::Secret>,
     ) -> Result<(), MetaError> {
@@ -167,7 +167,7 @@ impl BootstrapConfig {
         &self,
         version: u64,
         step: RotationStep,
-        meta: &dyn Meta,
+        meta: &Meta,
         tls: &BusTls,
     ) -> Result<(), RotationError> {
         let mut keyring = self.keyring.borrow().clone();

@@ -133,7 +133,7 @@ impl BootstrapConfig {
     /// Returns a [`BootstrapConfigError`], whose message names the file and the remedy.
     pub fn load(
         shared_disk: &Arc<dyn Disk>,
-        meta: &dyn Meta,
+        meta: &Meta,
         data: &DataDir,
         address: &Address,
         secret: Option<Secret>,
@@ -158,7 +158,7 @@ impl BootstrapConfig {
             }
             let node_id = node_id_of(data);
             let plan = standalone_plan(node_id, address)?;
-            let stored = stored_topology(meta)?.and_then(|stored| stored.cluster_id());
+            let stored = stored_topology(meta).and_then(|stored| stored.cluster_id());
             if let Some(cluster) = stored.filter(|cluster| *cluster != plan.cluster_id) {
                 let reason =
                     format!("missing, although this node is a member of cluster {cluster}");
@@ -176,7 +176,7 @@ impl BootstrapConfig {
         let node_id = node_id_of(data);
         let mut preserved_writes = None;
         if record.stage == Stage::Accepted {
-            if stored_claim(meta)?.is_some() {
+            if stored_claim(meta).is_some() {
                 let preserved = standalone_writes::preserve_writes(shared_disk, data, node_id);
                 preserved_writes =
                     preserved.map_err(io_error("preserve the log", &data.aof_dir()))?;
@@ -291,34 +291,28 @@ impl BootstrapConfig {
 
     /// Returns the topology to use until the topology group applies a newer one: the last one this
     /// node stored or, if there is none, the plan's.
-    ///
-    /// # Errors
-    /// Returns an error if the metadata cannot be read.
-    pub fn initial_topology(&self, meta: &dyn Meta) -> Result<Topology, MetaError> {
-        let stored = stored_topology(meta)?
+    pub fn initial_topology(&self, meta: &Meta) -> Topology {
+        let stored = stored_topology(meta)
             .filter(|stored| stored.cluster_id() == Some(self.plan.cluster_id));
-        Ok(stored.unwrap_or_else(|| Topology::from_plan(&self.plan)))
+        stored.unwrap_or_else(|| Topology::from_plan(&self.plan))
     }
 }
 
-fn stored_topology(meta: &dyn Meta) -> Result<Option<Topology>, MetaError> {
-    Ok(meta.get(TOPOLOGY_KEY)?.and_then(|bytes| Topology::restore(&bytes).ok()))
+fn stored_topology(meta: &Meta) -> Option<Topology> {
+    meta.get(TOPOLOGY_KEY).and_then(|bytes| Topology::restore(&bytes).ok())
 }
 
 /// The cluster that has *claimed* this node, if any: it expects one of its members at this
 /// standalone node's address.
-///
-/// # Errors
-/// If the metadata cannot be read.
-pub fn stored_claim(meta: &dyn Meta) -> Result<Option<ClusterId>, MetaError> {
-    Ok(meta.get(CLAIM_KEY)?.and_then(|bytes| bytes.try_into().ok()).map(ClusterId::new))
+pub fn stored_claim(meta: &Meta) -> Option<ClusterId> {
+    meta.get(CLAIM_KEY).and_then(|bytes| bytes.try_into().ok()).map(ClusterId::new)
 }
 
 /// Stores or removes the claim durably.
 ///
 /// # Errors
 /// If the metadata cannot be written.
-pub fn store_claim(meta: &dyn Meta, cluster: Option<ClusterId>) -> Result<(), MetaError> {
+pub fn store_claim(meta: &Meta, cluster: Option<ClusterId>) -> Result<(), MetaError> {
     match cluster {
         Some(cluster) => meta.put(CLAIM_KEY, cluster.as_bytes())?,
         None => meta.delete(CLAIM_KEY)?,
@@ -330,40 +324,34 @@ pub fn store_claim(meta: &dyn Meta, cluster: Option<ClusterId>) -> Result<(), Me
 ///
 /// # Errors
 /// If the metadata cannot be written.
-pub fn store_topology(meta: &dyn Meta, topology: &Topology) -> Result<(), MetaError> {
+pub fn store_topology(meta: &Meta, topology: &Topology) -> Result<(), MetaError> {
     meta.put(TOPOLOGY_KEY, &topology.snapshot())
 }
 
 /// Whether the node knows that its cluster has removed it.
-///
-/// # Errors
-/// If the metadata cannot be read.
-pub fn was_removed(meta: &dyn Meta) -> Result<bool, MetaError> {
-    Ok(meta.get(REMOVED_KEY)?.is_some())
+pub fn was_removed(meta: &Meta) -> bool {
+    meta.get(REMOVED_KEY).is_some()
 }
 
 /// Durably records that the cluster has removed this node.
 ///
 /// # Errors
 /// If the metadata cannot be written.
-pub fn store_removal(meta: &dyn Meta) -> Result<(), MetaError> {
+pub fn store_removal(meta: &Meta) -> Result<(), MetaError> {
     meta.put_durable(REMOVED_KEY, b"1")
 }
 
 /// Returns the address saved by [`store_local_address`], if any.
-///
-/// # Errors
-/// If the metadata cannot be read.
-pub fn last_local_address(meta: &dyn Meta) -> Result<Option<Address>, MetaError> {
-    let bytes = meta.get(LOCAL_ADDRESS_KEY)?;
-    Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+pub fn last_local_address(meta: &Meta) -> Option<Address> {
+    let bytes = meta.get(LOCAL_ADDRESS_KEY);
+    bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok())
 }
 
 /// Stores the node's configured address once the topology reflects it.
 ///
 /// # Errors
 /// If the metadata cannot be written.
-pub fn store_local_address(meta: &dyn Meta, address: &Address) -> Result<(), MetaError> {
+pub fn store_local_address(meta: &Meta, address: &Address) -> Result<(), MetaError> {
     let bytes = serde_json::to_vec(address).expect("an address serializes as JSON");
     meta.put(LOCAL_ADDRESS_KEY, &bytes)
 }
@@ -437,7 +425,7 @@ fn write_bootstrap_file(
 /// because its votes and acknowledgments are lost with the state.
 fn reset_node(
     disk: &dyn Disk,
-    meta: &dyn Meta,
+    meta: &Meta,
     data: &DataDir,
     entropy: &dyn Entropy,
 ) -> Result<(), BootstrapConfigError> {
@@ -467,9 +455,9 @@ fn wipe_files(disk: &dyn Disk, data: &DataDir) -> Result<(), BootstrapConfigErro
     Ok(())
 }
 
-fn wipe_metadata(meta: &dyn Meta, prefixes: &[&[u8]]) -> Result<(), MetaError> {
+fn wipe_metadata(meta: &Meta, prefixes: &[&[u8]]) -> Result<(), MetaError> {
     for prefix in prefixes {
-        for (key, _) in meta.scan(prefix)? {
+        for (key, _) in meta.scan(prefix) {
             meta.delete(&key)?;
         }
     }
@@ -477,9 +465,8 @@ fn wipe_metadata(meta: &dyn Meta, prefixes: &[&[u8]]) -> Result<(), MetaError> {
 }
 
 /// Returns a standalone node's bus secret, generating it at the first start.
-fn own_secret(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<Secret, MetaError> {
-    let stored =
-        meta.get(SECRET_KEY)?.and_then(|bytes| Secret::new(String::from_utf8(bytes).ok()?));
+fn own_secret(meta: &Meta, entropy: &dyn Entropy) -> Result<Secret, MetaError> {
+    let stored = meta.get(SECRET_KEY).and_then(|bytes| Secret::new(String::from_utf8(bytes).ok()?));
     if let Some(secret) = stored {
         return Ok(secret);
     }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use quoris_storage::{DiskMeta, MemoryDisk, OpenMode};
+use quoris_storage::{MemoryDisk, Meta, OpenMode};
 
 use super::*;
 use crate::fixture;
@@ -33,18 +33,18 @@ impl Node {
     }
 
     /// Simulates a process start and calls `run` with the disk, metadata and data directory.
-    fn start<R>(&self, run: impl FnOnce(&Arc<dyn Disk>, &DiskMeta, &DataDir) -> R) -> R {
+    fn start<R>(&self, run: impl FnOnce(&Arc<dyn Disk>, &Meta, &DataDir) -> R) -> R {
         self.try_start(run).unwrap()
     }
 
     fn try_start<R>(
         &self,
-        run: impl FnOnce(&Arc<dyn Disk>, &DiskMeta, &DataDir) -> R,
+        run: impl FnOnce(&Arc<dyn Disk>, &Meta, &DataDir) -> R,
     ) -> anyhow::Result<R> {
         let disk = self.disk.mount();
         let id = *fixture::node(self.number).as_bytes();
         let data = DataDir::open(&disk, Path::new("/node"), id)?;
-        let meta = DiskMeta::open(Arc::clone(&disk), &data.meta_dir())?;
+        let meta = Meta::open(Arc::clone(&disk), &data.meta_dir())?;
         Ok(run(&disk, &meta, &data))
     }
 
@@ -80,7 +80,7 @@ impl Node {
                 .iter()
                 .map(|dir| disk.list(dir).map_or(0, |names| names.len()))
                 .sum::<usize>();
-            files + meta.scan(b"raft/").unwrap().len()
+            files + meta.scan(b"raft/").len()
         })
     }
 
@@ -99,7 +99,7 @@ fn new_node_is_standalone_with_stable_ids() {
     assert_eq!(first.secret().reveal().len(), 64);
     assert!(first.bootstraps_shard() && first.bootstraps_topology());
     assert_eq!(first.plan(), node.load().unwrap().plan());
-    let topology = node.start(|_, meta, _| first.initial_topology(meta)).unwrap();
+    let topology = node.start(|_, meta, _| first.initial_topology(meta));
     assert_eq!(topology.assigned_slot_count(), 16384);
 }
 
@@ -114,7 +114,7 @@ fn accepted_plan_wipes_old_groups_at_next_start() {
     assert_eq!(config.shard_group().0, config.plan().shards[0].id.to_string());
     assert!(config.hash_seed().is_some());
     assert_eq!(node.group_state_count(), 0);
-    let seed_record = node.start(|_, meta, _| meta.get(b"node/hash-seed").unwrap());
+    let seed_record = node.start(|_, meta, _| meta.get(b"node/hash-seed"));
     assert!(seed_record.is_some(), "only the groups are wiped");
 }
 
@@ -224,12 +224,12 @@ fn removed_node_resets_with_new_id() {
         if after.node_id() == old.node_id() {
             assert!(!is_scheduled, "an acknowledged reset was lost at {op_count}");
             assert_eq!(node.group_state_count(), 3, "at {op_count}");
-            assert!(node.start(|_, meta, _| was_removed(meta)).unwrap());
+            assert!(node.start(|_, meta, _| was_removed(meta)));
             continue;
         }
         assert!(after.is_standalone(), "at {op_count}");
         assert_eq!(node.group_state_count(), 0, "at {op_count}");
-        assert!(!node.start(|_, meta, _| was_removed(meta)).unwrap());
+        assert!(!node.start(|_, meta, _| was_removed(meta)));
         assert_eq!(node.load().unwrap().node_id(), after.node_id(), "at {op_count}");
         if finished {
             break;
@@ -268,7 +268,7 @@ fn restart_uses_last_stored_topology() {
     node.accept(&fixture::plan(3)).unwrap();
     let config = node.load().unwrap();
     node.start(|_, meta, _| {
-        let mut topology = config.initial_topology(meta).unwrap();
+        let mut topology = config.initial_topology(meta);
         let mut new_address = fixture::address(2);
         new_address.port = 7777;
         let change = quoris_topology::Change::SetAddress {
@@ -277,11 +277,11 @@ fn restart_uses_last_stored_topology() {
         };
         topology.apply(change);
         store_topology(meta, &topology).unwrap();
-        let reloaded = config.initial_topology(meta).unwrap();
+        let reloaded = config.initial_topology(meta);
         assert_eq!(reloaded.node(fixture::node(2)).unwrap().address(), new_address);
         // A stored topology of another cluster is ignored.
         store_topology(meta, &Topology::from_plan(&fixture::plan(6))).unwrap();
-        let planned = config.initial_topology(meta).unwrap();
+        let planned = config.initial_topology(meta);
         assert_eq!(planned, Topology::from_plan(config.plan()));
     });
 }

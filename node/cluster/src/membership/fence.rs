@@ -38,11 +38,11 @@ pub(crate) struct RecoveryState {
 }
 
 impl RecoveryState {
-    pub(crate) fn load(meta: &dyn Meta) -> Result<Self, MetaError> {
-        let fence = meta.get(FENCE_KEY)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    pub(crate) fn load(meta: &Meta) -> Self {
+        let fence = meta.get(FENCE_KEY).and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let fence = RefCell::new(fence.unwrap_or_default());
         let (run, poison, split_from) = Default::default();
-        Ok(Self { fence, run, poison, split_from })
+        Self { fence, run, poison, split_from }
     }
 }
 

@@ -129,6 +129,6 @@ impl Membership {
         self.claimed_by.set(cluster);
         self.refresh_join_state();
         self.view.notify_routing_change(RoutingChange::Topology);
-        bootstrap_config::store_claim(&*self.meta, cluster)
+        bootstrap_config::store_claim(&self.meta, cluster)
     }
 }

@@ -13,7 +13,7 @@ use quoris_bus::Timing;
 use quoris_consensus::Registry;
 use quoris_env::event_log::EventLog;
 use quoris_env::{Env, StopHandle, Transport};
-use quoris_storage::{Disk, Meta, MetaError};
+use quoris_storage::{Disk, Meta};
 use quoris_topology::{ClusterId, Plan, PlanKey};
 
 use crate::bootstrap_config;
@@ -37,7 +37,7 @@ pub struct Membership {
     registry: Registry,
     timing: Timing,
     stop: StopHandle,
-    meta: Arc<dyn Meta>,
+    meta: Arc<Meta>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     event_log: Rc<dyn EventLog>,
@@ -61,12 +61,12 @@ impl Membership {
         timing: Timing,
         stop: StopHandle,
         env: &Env<T>,
-    ) -> Result<Self, MetaError> {
-        let meta = &*env.meta;
+    ) -> Self {
+        let meta = &env.meta;
         let membership = Self {
             view,
             groups,
-            registry: Registry::new(),
+            registry: Registry::default(),
             timing,
             stop,
             meta: Arc::clone(&env.meta),
@@ -75,17 +75,17 @@ impl Membership {
             event_log: Rc::clone(&env.event_log),
             plan_key: PlanKey::new(env.entropy.next_key()),
             accepted_plan: RefCell::default(),
-            claimed_by: Cell::new(bootstrap_config::stored_claim(meta)?),
+            claimed_by: Cell::new(bootstrap_config::stored_claim(meta)),
             awaits_join: Cell::new(false),
-            removal: removal::Removal::new(bootstrap_config::was_removed(meta)?),
-            recovery: fence::RecoveryState::load(meta)?,
+            removal: removal::Removal::new(bootstrap_config::was_removed(meta)),
+            recovery: fence::RecoveryState::load(meta),
         };
         membership.refresh_join_state();
         membership.enforce_fence();
         if membership.is_fenced() {
             membership.on_removed();
         }
-        Ok(membership)
+        membership
     }
 
     /// Returns the registry through which the cluster bus finds this node's Raft groups.

@@ -131,7 +131,7 @@ impl Membership {
         }
         let (me, cluster) = (self.view.local_id(), self.view.cluster_id());
         tracing::warn!(node = %me, %cluster, "this node was removed from its cluster and no longer serves data; run CLUSTER RESET to reuse it");
-        if let Err(error) = bootstrap_config::store_removal(&*self.meta) {
+        if let Err(error) = bootstrap_config::store_removal(&self.meta) {
             tracing::error!(%error, "failed to store the node's removal");
         }
         self.groups.stop_campaigning();

@@ -122,7 +122,7 @@ pub(crate) struct ConfiguredUsers {
     state: Rc<RefCell<State>>,
     catalog: Rc<CommandCatalog>,
     cluster: Rc<Cluster>,
-    meta: Arc<dyn Meta>,
+    meta: Arc<Meta>,
 }
 
 impl ConfiguredUsers {
@@ -133,9 +133,9 @@ impl ConfiguredUsers {
         is_restart: bool,
         catalog: Rc<CommandCatalog>,
         cluster: Rc<Cluster>,
-        meta: Arc<dyn Meta>,
+        meta: Arc<Meta>,
     ) -> Self {
-        let stored = meta.get(META_KEY).ok().flatten();
+        let stored = meta.get(META_KEY);
         let stored: Option<State> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let users = Self {
             state: Rc::new(RefCell::new(stored.unwrap_or_default())),

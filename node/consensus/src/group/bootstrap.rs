@@ -6,11 +6,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quoris_storage::{Disk, Meta, SnapshotMeta, SnapshotWriter, Snapshots};
+use quoris_storage::{Disk, SnapshotMeta, SnapshotWriter, Snapshots};
 use quoris_types::{LogIndex, Term};
 
 use crate::codec;
-use crate::log::MembershipStore;
 use crate::options::{GroupOptions, LogKind};
 use crate::types::{LogId, Membership, StoredMembership};
 
@@ -34,14 +33,6 @@ pub fn has_log_or_snapshot(
         }
     }
     Ok(false)
-}
-
-/// Whether `meta` shows that this node has run a group with [`LogKind::Memory`].
-///
-/// # Errors
-/// Returns the error of the metadata store.
-pub fn was_in_memory(meta: &dyn Meta) -> io::Result<bool> {
-    MembershipStore::any_exists(meta)
 }
 
 impl GroupOptions {

@@ -125,7 +125,7 @@ pub(super) fn start_archiver(
     options: &GroupOptions,
     (raft, store): (&Raft, &LogStore),
     env: &GroupEnv,
-) -> Option<(ArchiveHold, ArchiveHandle)> {
+) -> Option<ArchiveHold> {
     let (
         LogKind::Segments { log_dir, options: log_options, archive, .. },
         LogStore::Segments(store),
@@ -143,16 +143,15 @@ pub(super) fn start_archiver(
     };
     let archiver = Archiver {
         me: options.raft_id,
-        raft: raft.clone(),
         store: store.clone(),
         offload: env.offload,
         log_dir: log_dir.clone(),
         segment_bytes: log_options.segment_bytes,
         options: archive,
-        handle: handle.clone(),
+        handle,
     };
     tokio::spawn(env.scope.run(archiver.run(env.scope.next_seed())));
-    Some((hold, handle))
+    Some(hold)
 }
 
 /// The compaction task of one group.

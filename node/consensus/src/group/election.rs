@@ -29,17 +29,6 @@ pub(super) fn may_have_promised(
     !(is_sole_voter && vote.leader_id.voted_for == me)
 }
 
-/// Lifts the quarantine once `promised`, the longest lease that this node may have granted before
-/// it restarted, has expired.
-pub(super) async fn lift_quarantine_after(
-    raft: Raft,
-    election_gate: ElectionGate,
-    promised: Duration,
-) {
-    tokio::time::sleep(promised).await;
-    lift_quarantine(&raft, &election_gate);
-}
-
 /// After a restart with a shorter timeout: once the leases granted under the previous one have
 /// expired, records the new one, so that the next restart does not wait for them again.
 pub(super) async fn record_shorter_promise(

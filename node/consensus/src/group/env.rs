@@ -18,7 +18,7 @@ pub struct GroupEnv {
     /// Stores segments and snapshot files.
     pub disk: Arc<dyn Disk>,
     /// Stores votes, and the log and snapshot of the topology group.
-    pub meta: Arc<dyn Meta>,
+    pub meta: Arc<Meta>,
     /// Creates the worker that fsyncs the shard's log.
     pub syncers: SyncerFactory,
     /// Where snapshot files are written and read.

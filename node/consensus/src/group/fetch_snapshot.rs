@@ -6,22 +6,14 @@
 
 use std::io;
 
-use quoris_bus::{Peers, TrafficClass};
+use quoris_bus::TrafficClass;
 use quoris_proto::raft as wire;
 use quoris_proto::raft::snapshot_chunk::Part;
 use quoris_types::{LogIndex, RaftId};
 use tonic::Status;
 
 use super::GroupHandle;
-use crate::service::SnapshotReceiver;
-
-/// The resources needed to fetch a snapshot.
-pub(super) struct SnapshotFetcher {
-    /// A route from this node.
-    pub(super) route: wire::Route,
-    pub(super) peers: Peers,
-    pub(super) receiver: SnapshotReceiver,
-}
+use crate::catch_up::CatchUp;
 
 impl GroupHandle {
     /// Fetches a snapshot that covers at least `min_index` from `peer` and stores it. It
@@ -34,7 +26,7 @@ impl GroupHandle {
     /// Returns an error if the member is unreachable, the transfer is interrupted or the local
     /// write fails.
     pub async fn fetch_snapshot(&self, peer: RaftId, min_index: LogIndex) -> io::Result<LogIndex> {
-        let SnapshotFetcher { route, peers, receiver } = &self.0.fetcher;
+        let CatchUp { route, peers, .. } = &self.0.catch_up;
         let route = wire::Route { to: peer, ..route.clone() };
         let request = wire::FetchSnapshotRequest { route: Some(route), index: min_index.0 };
         let fetch = async {
@@ -45,7 +37,7 @@ impl GroupHandle {
             let Some(Part::Header(header)) = first else {
                 return Err(Status::data_loss("a snapshot stream must start with a header"));
             };
-            receiver.receive(&header, &mut inbound).await?;
+            self.0.snapshot_receiver.receive(&header, &mut inbound).await?;
             Ok(LogIndex(header.last.map_or(0, |last| last.index)))
         };
         fetch.await.map_err(|status: Status| {

@@ -145,26 +145,22 @@ impl GroupHandle {
         {
             return Err(GroupError::Refused("the disk is full".to_owned()));
         }
+        let change = async |members: ChangeMembers<RaftId, openraft::EmptyNode>| {
+            let change = self.0.raft.change_membership(members, true);
+            self.map_change_result(self.0.scope.run(change).await)
+        };
         match &step {
             MembershipStep::LeaveJoint => {
-                self.apply_change(ChangeMembers::AddVoterIds(BTreeSet::new())).await?
+                change(ChangeMembers::AddVoterIds(BTreeSet::new())).await?
             }
             MembershipStep::AddLearner(node) => self.add_learner(*node).await?,
             MembershipStep::SetVoters(voters) => self.change_voters(voters.clone(), true).await?,
             MembershipStep::TransferLeader(target) => self.transfer_leader(*target).await?,
             MembershipStep::Remove(nodes) => {
-                self.apply_change(ChangeMembers::RemoveNodes(nodes.clone())).await?
+                change(ChangeMembers::RemoveNodes(nodes.clone())).await?
             }
         }
         Ok(Some(step))
-    }
-
-    async fn apply_change(
-        &self,
-        change: ChangeMembers<RaftId, openraft::EmptyNode>,
-    ) -> Result<(), GroupError> {
-        let change = self.0.raft.change_membership(change, true);
-        self.map_change_result(self.0.scope.run(change).await)
     }
 
     fn membership_view(&self, leader_since: Instant) -> MembershipView {

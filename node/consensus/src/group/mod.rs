@@ -11,7 +11,6 @@ mod health;
 mod leader_probe;
 mod membership;
 mod proposer;
-mod stall_heartbeats;
 mod start;
 mod status;
 mod timers;
@@ -23,7 +22,6 @@ use std::sync::{Arc, Mutex};
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
-use openraft::raft::ClientWriteResponse;
 use openraft::{EmptyNode, ReadPolicy};
 use quoris_bus::Timing;
 use quoris_env::{Durability, Offload, SyncerFactory};
@@ -31,7 +29,7 @@ use quoris_types::{GroupId, LogIndex, LogPosition, RaftId, Term};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-pub use self::bootstrap::{has_log_or_snapshot, was_in_memory};
+pub use self::bootstrap::has_log_or_snapshot;
 pub use self::env::GroupEnv;
 pub use self::export::ExportWriter;
 pub use self::membership::{DesiredMembership, MembershipStep};
@@ -52,7 +50,7 @@ use crate::machine_adapter::Raft;
 use crate::raft_state::RaftState;
 use crate::resume::Resumer;
 use crate::runtime::RngScope;
-use crate::service::Registration;
+use crate::service::{Registration, SnapshotReceiver};
 use crate::snapshot_status::{SnapshotStatus, SnapshotTracker};
 use crate::timeline::EntryTimeline;
 use crate::types::{Proposal, TypeConfig, to_log_id};
@@ -74,7 +72,7 @@ struct Inner {
     follower_clocks: FollowerClocks,
     followers: Followers,
     scope: RngScope,
-    stall_heartbeats: stall_heartbeats::StallHeartbeats,
+    stall_heartbeats: crate::watchdog::StallHeartbeats,
     election_gate: ElectionGate,
     integrity: Arc<Integrity>,
     proposals: mpsc::UnboundedSender<proposer::QueuedProposal>,
@@ -87,7 +85,7 @@ struct Inner {
     compaction_limits: watch::Sender<crate::CompactionLimits>,
     archive: Option<ArchiveHandle>,
     registration: Mutex<Option<Registration>>,
-    fetcher: fetch_snapshot::SnapshotFetcher,
+    snapshot_receiver: SnapshotReceiver,
     export_dir: export::ExportDir,
     /// `Some` if the log is in memory.
     resumer: Option<Arc<Resumer>>,
@@ -460,7 +458,7 @@ impl GroupHandle {
     /// entries.
     pub fn log_memory_bytes(&self) -> usize {
         match &self.0.store {
-            LogStore::Segments(store) => store.cached_bytes(),
+            LogStore::Segments(store) => store.with_log(|log| log.cached_bytes()),
             LogStore::Meta(_) => 0,
             LogStore::Memory(log) => log.memory_bytes(),
         }
@@ -493,9 +491,7 @@ impl GroupHandle {
     async fn linearize(&self, policy: ReadPolicy) -> Result<(), NotLeader> {
         let read = async {
             let linearizer = self.0.raft.get_read_linearizer(policy).await?;
-            Ok::<_, RaftError<TypeConfig, LinearizableReadError<TypeConfig>>>(
-                linearizer.await_ready(&self.0.raft).await?,
-            )
+            linearizer.await_ready(&self.0.raft).await.map_err(RaftError::Fatal)
         };
         match self.0.scope.run(read).await {
             Ok(_) => Ok(()),
@@ -506,12 +502,9 @@ impl GroupHandle {
         }
     }
 
-    fn map_change_result(
+    fn map_change_result<T>(
         &self,
-        result: Result<
-            ClientWriteResponse<TypeConfig>,
-            RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
-        >,
+        result: Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>,
     ) -> Result<(), GroupError> {
         match result {
             Ok(_) => Ok(()),

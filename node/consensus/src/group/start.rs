@@ -17,10 +17,8 @@ use tokio::sync::{mpsc, watch};
 
 use super::compaction::{Compactor, MemoryRetention, start_archiver};
 use super::export::ExportDir;
-use super::fetch_snapshot::SnapshotFetcher;
 use super::leader_probe::LeaderProbe;
 use super::proposer::Proposer;
-use super::stall_heartbeats::StallHeartbeats;
 use super::timers::Timers;
 use super::transfer::LeaderTransfer;
 use super::{GroupHandle, Inner, election, status};
@@ -41,7 +39,7 @@ use crate::log::{
 };
 use crate::log_size::LogSizeTracker;
 use crate::machine::StateMachine;
-use crate::machine_adapter::{MachineAdapter, Raft, SnapshotPacing, snapshot_backoff};
+use crate::machine_adapter::{MachineAdapter, Raft, SnapshotPacing};
 use crate::network::{AckRecorder, NetworkFactory, ReplicationCutoff};
 use crate::options::{GroupOptions, LogKind};
 use crate::outcome::{CommittedTags, OutcomeCallback};
@@ -51,6 +49,7 @@ use crate::service::{Member, SnapshotReceiver};
 use crate::snapshot_store::SnapshotStore;
 use crate::snapshot_stream::{SnapshotRequest, SnapshotSource};
 use crate::types::{TypeConfig, supersedes};
+use crate::watchdog::StallHeartbeats;
 
 /// The storage components of a group, which are opened first.
 struct StorageParts {
@@ -99,11 +98,6 @@ impl GroupHandle {
         if machine.borrow().applied().is_some() {
             return Err(GroupError::Refused("a group starts with an empty machine".to_owned()));
         }
-        let parts = open_storage(&options, env).await?;
-        let timeout = options.timing.election_max;
-        let longest_lease = parts.vote_store.extend_promise(timeout).await;
-        let longest_lease = longest_lease.map_err(storage_error("record the lease duration"))?;
-        let tags = CommittedTags::default();
         let StorageParts {
             lease,
             fault,
@@ -112,7 +106,12 @@ impl GroupHandle {
             cache_retention,
             vote_store,
             memory,
-        } = parts;
+        } = open_storage(&options, env).await?;
+        let timeout = options.timing.election_max;
+        let longest_lease = vote_store.extend_promise(timeout).await;
+        let longest_lease = longest_lease.map_err(storage_error("record the lease duration"))?;
+        let tags = CommittedTags::default();
+
         let (task_sender, tasks) = mpsc::channel(COMPACTION_TASKS_MAX);
         let compaction_limits = watch::Sender::new(options.compaction.for_store(&store));
         let log_size =
@@ -126,7 +125,7 @@ impl GroupHandle {
             fault.clone(),
             SnapshotPacing {
                 chunk_bytes: env.limits.snapshot_chunk_bytes,
-                backoff: snapshot_backoff(env.scope.next_seed()),
+                seed: env.scope.next_seed(),
             },
         );
         adapter.recover(store.purged(), |index| store.bytes_after(index)).await?;
@@ -142,7 +141,7 @@ impl GroupHandle {
             }
         });
         let startup_check =
-            check_at_startup(&options, (&store, adapter.applied()), (&*env.meta, &vote_store));
+            check_at_startup(&options, &store, adapter.applied(), &env.meta, &vote_store);
         let startup = startup_check.await?;
         let vote = vote_store.read().map_err(storage_error("read the vote"))?;
         let snapshot_tracker = adapter.snapshot_tracker();
@@ -192,11 +191,7 @@ impl GroupHandle {
                 resumed_at: Mutex::default(),
             })
         });
-        let fetcher = SnapshotFetcher {
-            route: options.route(),
-            peers: env.peers.clone(),
-            receiver: SnapshotReceiver::new(snapshot_store, env.limits.message_bytes),
-        };
+        let snapshot_receiver = SnapshotReceiver::new(snapshot_store, env.limits.message_bytes);
         let registration = env.registry.register(options.group.clone(), |unregistered| Member {
             cluster_id: options.cluster_id.clone(),
             me: options.raft_id,
@@ -205,7 +200,7 @@ impl GroupHandle {
             lease_duration: timeout,
             clock: env.clock.clone(),
             scope: env.scope.clone(),
-            snapshot_receiver: fetcher.receiver.clone(),
+            snapshot_receiver: snapshot_receiver.clone(),
             integrity: Arc::clone(&integrity),
             leader_contact: leader_contact.clone(),
             apply_backlog: ApplyBacklog::default(),
@@ -222,27 +217,24 @@ impl GroupHandle {
                 options.group
             )));
         };
-        if let Some(watchdog) = &env.watchdog {
-            watchdog.register(&options.group);
-        }
+        let stall_heartbeats = StallHeartbeats::register(env.watchdog.clone(), options.route());
         if is_quarantined {
-            let lift_quarantine =
-                election::lift_quarantine_after(raft.clone(), election_gate.clone(), longest_lease);
-            tokio::spawn(env.scope.run(lift_quarantine));
+            // The leases that this node may have granted before it restarted must expire first.
+            let (raft, election_gate) = (raft.clone(), election_gate.clone());
+            tokio::spawn(env.scope.run(async move {
+                tokio::time::sleep(longest_lease).await;
+                election::lift_quarantine(&raft, &election_gate);
+            }));
         } else {
             election::lift_quarantine(&raft, &election_gate);
         }
 
-        let (archive_hold, archive_handle) = start_archiver(&options, (&raft, &store), env).unzip();
+        let archive_hold = start_archiver(&options, (&raft, &store), env);
+        let archive = archive_hold.as_ref().map(|hold| hold.handle.clone());
         let compactor =
             Compactor { raft: raft.clone(), archive_hold, memory: memory.clone(), cutoff };
         tokio::spawn(env.scope.run(compactor.run(tasks)));
         let (state_sender, raft_state) = watch::channel(RaftState::from_raft(&raft, &lease, None));
-        let stall_heartbeats = StallHeartbeats {
-            watchdog: env.watchdog.clone(),
-            group: options.group.clone(),
-            route: options.route(),
-        };
         let publish_task = status::publish_state(
             raft.clone(),
             lease.clone(),
@@ -334,9 +326,9 @@ impl GroupHandle {
             disk_health: env.disk_health.clone(),
             snapshot_tracker,
             compaction_limits,
-            archive: archive_handle,
+            archive,
             registration: Mutex::new(Some(registration)),
-            fetcher,
+            snapshot_receiver,
         })))
     }
 }
@@ -411,7 +403,6 @@ async fn start_raft(
         views: views.clone(),
         route: options.route(),
         peers: env.peers.clone(),
-        lease: acks.lease.clone(),
         acks,
         offload: env.offload,
         message_bytes: env.limits.message_bytes,
@@ -420,16 +411,11 @@ async fn start_raft(
         log_bounds: store.bounds(),
     };
     let config = Arc::new(raft_config(options, env.limits.entries_per_append)?);
+    let me = options.raft_id;
     let raft = match store {
-        LogStore::Segments(log) => {
-            build_raft(options.raft_id, config, network, log.clone(), adapter).await
-        }
-        LogStore::Meta(log) => {
-            build_raft(options.raft_id, config, network, log.clone(), adapter).await
-        }
-        LogStore::Memory(log) => {
-            build_raft(options.raft_id, config, network, log.clone(), adapter).await
-        }
+        LogStore::Segments(log) => build_raft(me, config, network, log.clone(), adapter).await,
+        LogStore::Meta(log) => build_raft(me, config, network, log.clone(), adapter).await,
+        LogStore::Memory(log) => build_raft(me, config, network, log.clone(), adapter).await,
     }?;
     views.attach_raft(&raft);
     let voters =

@@ -8,13 +8,13 @@ use openraft::errors::Fatal;
 use quoris_types::{LogIndex, LogPosition, RaftId, Term};
 use tokio::sync::watch;
 
-use super::stall_heartbeats::StallHeartbeats;
 use crate::fault::GroupFault;
 use crate::followers::Followers;
 use crate::lease::Lease;
 use crate::machine_adapter::Raft;
 use crate::raft_state::{RaftState, Role};
 use crate::types::to_position;
+use crate::watchdog::StallHeartbeats;
 
 /// A group's Raft state and log positions. The default describes a group that has not started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,7 +110,7 @@ pub(super) async fn publish_state(
         let state = RaftState::from_raft(&raft, &lease, faults.borrow_and_update().clone());
         let (is_stopped, waits_for_apply) =
             (state.role == Role::Stopped, state.role == Role::Leader && !state.is_ready_leader);
-        stall_heartbeats.update(&state, &lease);
+        stall_heartbeats.update(&state, lease.leader_term());
         followers.reset(&state.voters);
         raft_state.send_if_modified(|published| {
             let changed = *published != state;
@@ -139,6 +139,6 @@ pub(super) async fn publish_state(
         (final_state.leader, final_state.is_ready_leader) = (None, false);
         final_state.fault = Some("the Raft task terminated unexpectedly".to_owned());
     }
-    stall_heartbeats.update(&final_state, &lease);
+    stall_heartbeats.update(&final_state, lease.leader_term());
     raft_state.send_replace(final_state);
 }

@@ -14,11 +14,11 @@ use quoris_types::RaftId;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::stall_heartbeats::StallHeartbeats;
 use crate::leader_contact::LeaderContact;
 use crate::lease::Lease;
 use crate::machine_adapter::Raft;
 use crate::raft_state::{RaftState, Role};
+use crate::watchdog::StallHeartbeats;
 
 pub(super) struct Timers {
     pub(super) me: RaftId,

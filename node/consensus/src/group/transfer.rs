@@ -186,7 +186,7 @@ impl GroupHandle {
         // The lease must end before the followers are released from their promises.
         self.0.lease.revoke();
         assert!(!self.can_read(Instant::now()), "a revoked lease is not renewed in its term");
-        self.0.stall_heartbeats.clear();
+        self.0.stall_heartbeats.update(&initial, None);
         self.0.scope.run(self.0.raft.trigger().transfer_leader(to)).await.map_err(stopped_error)?;
         if self.is_in_memory() {
             self.step_down_after(timeout * TAKEOVER_ELECTION_TIMEOUTS, term, to);

@@ -85,7 +85,7 @@ pub(crate) struct Integrity {
     pub(crate) raft: Raft,
     pub(crate) store: LogStore,
     pub(crate) snapshots: SnapshotStore,
-    pub(crate) meta: Arc<dyn Meta>,
+    pub(crate) meta: Arc<Meta>,
     pub(crate) watermark: GroupWatermark,
     /// Stores the copies of divergent entries.
     pub(crate) lost_writes: LostWrites,
@@ -343,7 +343,7 @@ impl Integrity {
         let (watermark, meta) = (self.watermark.clone(), Arc::clone(&self.meta));
         let group = self.group.clone();
         if !matches!(self.store, LogStore::Memory(_)) {
-            return self.offload.run(move || sync_watermark(&watermark, &*meta, &group)).await?;
+            return self.offload.run(move || sync_watermark(&watermark, &meta, &group)).await?;
         }
         // A full disk must not stop a group in memory, or make the metadata store fail. The
         // watermark of such a group only has the vote, which was synced when it was saved.
@@ -418,7 +418,7 @@ fn sequence_key(group: &GroupId) -> Vec<u8> {
     format!("raft/{group}/watermark").into_bytes()
 }
 
-fn sync_watermark(watermark: &GroupWatermark, meta: &dyn Meta, group: &GroupId) -> io::Result<()> {
+fn sync_watermark(watermark: &GroupWatermark, meta: &Meta, group: &GroupId) -> io::Result<()> {
     watermark.sync(|sequence| Ok(meta.put(&sequence_key(group), &sequence.to_le_bytes())?))
 }
 

@@ -99,13 +99,31 @@ impl StoredState {
 /// [`GroupError::LostState`] if state is lost and no other node can have it.
 pub(crate) async fn check_at_startup(
     options: &GroupOptions,
-    (store, snapshot): (&LogStore, Option<LogId>),
-    (meta, vote_store): (&dyn Meta, &VoteStore),
+    store: &LogStore,
+    snapshot: Option<LogId>,
+    meta: &Meta,
+    vote_store: &VoteStore,
 ) -> Result<StartupCheck, GroupError> {
     let storage_error = |source| GroupError::Storage { operation: "check for lost state", source };
     let watermark = vote_store.watermark();
-    let stored =
-        read_stored_state(options, (store, snapshot), (meta, vote_store)).map_err(storage_error)?;
+    let sequence = meta.get(&sequence_key(&options.group)).and_then(|bytes| bytes.try_into().ok());
+    let (log_end, has_entries, was_torn) = match store {
+        LogStore::Segments(store) => store.with_log(|log| {
+            let last = log.last().map(|(index, term)| LogPosition { term, index });
+            (last, log.first_index().is_some(), log.was_torn())
+        }),
+        LogStore::Meta(store) => (store.last().map(to_position), false, false),
+        LogStore::Memory(_) => (None, false, false),
+    };
+    let stored = StoredState {
+        marks: watermark.marks(),
+        sequence: sequence.map_or(0, u64::from_le_bytes),
+        vote: vote_store.read().map_err(storage_error)?,
+        log_end,
+        has_entries,
+        was_torn,
+        snapshot: snapshot.map(to_position),
+    };
     let mut loss = stored.describe_loss();
     if let Some(reason) = loss.take_if(|_| {
         let is_accepted =
@@ -145,31 +163,6 @@ pub(crate) async fn check_at_startup(
         last: stored.last(),
         accepts_loss: stored.marks.accepts_loss,
         loss,
-    })
-}
-
-fn read_stored_state(
-    options: &GroupOptions,
-    (store, snapshot): (&LogStore, Option<LogId>),
-    (meta, vote_store): (&dyn Meta, &VoteStore),
-) -> io::Result<StoredState> {
-    let sequence = meta.get(&sequence_key(&options.group))?.and_then(|bytes| bytes.try_into().ok());
-    let (log_end, has_entries, was_torn) = match store {
-        LogStore::Segments(store) => store.with_log(|log| {
-            let last = log.last().map(|(index, term)| LogPosition { term, index });
-            (last, log.first_index().is_some(), log.was_torn())
-        }),
-        LogStore::Meta(store) => (store.last().map(to_position), false, false),
-        LogStore::Memory(_) => (None, false, false),
-    };
-    Ok(StoredState {
-        marks: vote_store.watermark().marks(),
-        sequence: sequence.map_or(0, u64::from_le_bytes),
-        vote: vote_store.read()?,
-        log_end,
-        has_entries,
-        was_torn,
-        snapshot: snapshot.map(to_position),
     })
 }
 

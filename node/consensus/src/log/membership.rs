@@ -28,20 +28,12 @@ pub(crate) struct MembershipStore {
 
 impl MembershipStore {
     pub(crate) fn open(store: AsyncMeta, group: &GroupId, fault: GroupFault) -> io::Result<Self> {
-        let key = key_of(group);
-        let bytes = store.meta.get(&key)?;
+        let key = format!("{KEY_PREFIX}{group}{KEY_SUFFIX}").into_bytes();
+        let bytes = store.meta.get(&key);
         let newest = bytes.map(|bytes| codec::stored_membership_from_bytes(&bytes)).transpose()?;
         let newest = newest.unwrap_or_default();
         let synced = Arc::new(newest.clone().into());
         Ok(Self { store, key, fault, newest: Arc::new(Mutex::new(newest)), synced })
-    }
-
-    /// Whether this node has been a member of a group with its log in memory.
-    pub(crate) fn any_exists(meta: &dyn Meta) -> io::Result<bool> {
-        Ok(meta
-            .scan(KEY_PREFIX.as_bytes())?
-            .iter()
-            .any(|(key, _)| key.ends_with(KEY_SUFFIX.as_bytes())))
     }
 
     /// The membership with the highest log ID that this node has stored. It has no log ID if there
@@ -76,6 +68,7 @@ impl MembershipStore {
 const KEY_PREFIX: &str = "raft/";
 const KEY_SUFFIX: &str = "/membership";
 
-fn key_of(group: &GroupId) -> Vec<u8> {
-    format!("{KEY_PREFIX}{group}{KEY_SUFFIX}").into_bytes()
+/// Whether `meta` shows that this node has run a group with [`crate::LogKind::Memory`].
+pub fn was_in_memory(meta: &Meta) -> bool {
+    meta.scan(KEY_PREFIX.as_bytes()).iter().any(|(key, _)| key.ends_with(KEY_SUFFIX.as_bytes()))
 }

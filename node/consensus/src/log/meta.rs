@@ -61,12 +61,12 @@ impl MetaLogStore {
         let prefix = format!("raft/{group}/");
         let meta = &store.meta;
         let mut cached = CachedLog::default();
-        for (_, bytes) in meta.scan(format!("{prefix}log/").as_bytes())? {
+        for (_, bytes) in meta.scan(format!("{prefix}log/").as_bytes()) {
             let entry = wire::Entry::decode(&bytes[..]).map_err(MalformedMessage::from)?;
             let entry = codec::entry_from_wire(entry)?;
             cached.entries.insert(entry.log_id.index, entry);
         }
-        if let Some(bytes) = meta.get(format!("{prefix}purged").as_bytes())? {
+        if let Some(bytes) = meta.get(format!("{prefix}purged").as_bytes()) {
             let purged = wire::LogId::decode(&bytes[..]).map_err(MalformedMessage::from)?;
             cached.purged = Some(codec::log_id_from_wire(purged));
         }

@@ -20,6 +20,7 @@ use quoris_storage::Meta;
 use quoris_types::LogIndex;
 
 pub(crate) use self::membership::MembershipStore;
+pub use self::membership::was_in_memory;
 pub(crate) use self::memory::MemoryLog;
 pub(crate) use self::meta::MetaLogStore;
 pub(crate) use self::segments::SegmentStore;
@@ -94,11 +95,16 @@ impl LogStore {
 /// The metadata store, with syncs offloaded from the node thread.
 #[derive(Clone)]
 pub(crate) struct AsyncMeta {
-    pub(crate) meta: Arc<dyn Meta>,
+    pub(crate) meta: Arc<Meta>,
     pub(crate) offload: Offload,
 }
 
 impl AsyncMeta {
+    async fn put_durable(&self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.meta.put(key, value)?;
+        self.flush().await
+    }
+
     /// Makes all earlier changes durable.
     async fn flush(&self) -> io::Result<()> {
         let meta = self.meta.clone();

@@ -12,7 +12,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use quoris_env::Offload;
 use quoris_storage::log::{ObsoleteFiles, Purge, Purged};
-use quoris_storage::{Log, LogError, LogRange, Syncer};
+use quoris_storage::{Log, LogError, Syncer};
 use quoris_types::{LogIndex, LogPosition, Term};
 use tokio::sync::oneshot;
 
@@ -87,22 +87,6 @@ impl SegmentStore {
     /// Approximate size of the log after `index`.
     pub(crate) fn bytes_after(&self, index: Option<LogIndex>) -> u64 {
         self.log().bytes_after(index)
-    }
-
-    /// Locates the committed entries from `from` through `upto` for the archiver, limited to about
-    /// `bytes`.
-    pub(crate) fn archive_range(
-        &self,
-        from: LogIndex,
-        upto: LogIndex,
-        bytes: u64,
-    ) -> Option<LogRange> {
-        self.log().archive_range(from, upto, bytes)
-    }
-
-    /// Bytes of entries that are in memory.
-    pub(crate) fn cached_bytes(&self) -> usize {
-        self.log().cached_bytes()
     }
 
     /// Replaces the syncer, starting with the next append.

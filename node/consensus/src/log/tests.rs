@@ -12,7 +12,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, RaftLogReader, StorageError};
 use quoris_env::Offload;
-use quoris_storage::{DiskMeta, GroupWatermark, Log, LogOptions, MemoryDisk, Snapshots, Syncer};
+use quoris_storage::{GroupWatermark, Log, LogOptions, MemoryDisk, Meta, Snapshots, Syncer};
 use quoris_types::{GroupId, LogPosition, RaftId};
 use tokio::sync::mpsc;
 
@@ -23,7 +23,7 @@ use crate::fault::GroupFault;
 use crate::lease::Lease;
 use crate::log_size::{CompactionLimits, LogSizeTracker};
 use crate::machine::{SnapshotProgress, StateMachine};
-use crate::machine_adapter::{MachineAdapter, SnapshotPacing, snapshot_backoff};
+use crate::machine_adapter::{MachineAdapter, SnapshotPacing};
 use crate::outcome::CommittedTags;
 use crate::snapshot_store::{BufferLoader, SnapshotLoader, SnapshotStore};
 use crate::types::{Batch, Committed, Entry, LogId, TypeConfig, Vote};
@@ -61,7 +61,7 @@ impl StateMachine for NullMachine {
 /// The parts of a store on one simulated disk.
 struct StoreParts {
     disk: Arc<dyn quoris_storage::Disk>,
-    meta: Arc<DiskMeta>,
+    meta: Arc<Meta>,
     group: GroupId,
     vote_store: VoteStore,
     fault: GroupFault,
@@ -70,7 +70,7 @@ struct StoreParts {
 impl StoreParts {
     fn open(disk: &MemoryDisk) -> Self {
         let disk = disk.mount();
-        let meta = Arc::new(DiskMeta::open(disk.clone(), Path::new("meta")).unwrap());
+        let meta = Arc::new(Meta::open(disk.clone(), Path::new("meta")).unwrap());
         let group = GroupId("shard".to_owned());
         let lease = Lease::new(ME);
         let fault = GroupFault::new(lease.clone());
@@ -118,7 +118,7 @@ impl StoreParts {
             snapshots,
             LogCacheRetention::default(),
             self.fault.clone(),
-            SnapshotPacing { chunk_bytes: 1024, backoff: snapshot_backoff(0) },
+            SnapshotPacing { chunk_bytes: 1024, seed: 0 },
         )
     }
 }
@@ -295,7 +295,7 @@ async fn stored_log_with_a_gap_is_an_error() {
     let entries = (0..3).map(|index| entry(1, index, 1));
     parts.meta_log_store().append(entries, IOFlushed::noop()).await.unwrap();
     let store = AsyncMeta { meta: parts.meta, offload: Offload::Inline };
-    store.meta.delete(&store.meta.scan(b"raft/shard/log/").unwrap()[1].0).unwrap();
+    store.meta.delete(&store.meta.scan(b"raft/shard/log/")[1].0).unwrap();
     assert!(MetaLogStore::open(store, &parts.group, parts.vote_store, parts.fault).is_err());
 }
 

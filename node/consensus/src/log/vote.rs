@@ -61,21 +61,16 @@ impl VoteStore {
     }
 
     pub(crate) fn read(&self) -> io::Result<Option<Vote>> {
-        let stored = self.read_from_meta()?;
+        let decode = |bytes: Vec<u8>| codec::vote_from_wire(Some(wire::Vote::decode(&bytes[..])?));
+        let stored = self.store.meta.get(&self.vote_key).map(decode).transpose()?;
         let fallback = self.watermark.marks().vote.filter(|_| self.has_watermark_fallback);
         Ok(newer_vote(fallback, stored).or(stored))
-    }
-
-    fn read_from_meta(&self) -> io::Result<Option<Vote>> {
-        let Some(bytes) = self.store.meta.get(&self.vote_key)? else { return Ok(None) };
-        let vote = wire::Vote::decode(&bytes[..]).map_err(codec::MalformedMessage::from)?;
-        Ok(Some(codec::vote_from_wire(Some(vote))?))
     }
 
     /// Records that this node is about to grant leases of `timeout`. Returns the longest lease that
     /// it may have granted, before this start or from now on. Durable on return.
     pub(crate) async fn extend_promise(&self, timeout: Duration) -> io::Result<Duration> {
-        if let Some(bytes) = self.store.meta.get(&self.promise_key)? {
+        if let Some(bytes) = self.store.meta.get(&self.promise_key) {
             let millis = bytes[..].try_into().map(u64::from_le_bytes).map_err(io::Error::other)?;
             if u128::from(millis) >= timeout.as_millis() {
                 return Ok(Duration::from_millis(millis));
@@ -87,10 +82,8 @@ impl VoteStore {
 
     /// Records that no lease longer than `timeout` is outstanding, as little-endian milliseconds.
     pub(crate) async fn save_promise(&self, timeout: Duration) -> io::Result<()> {
-        let written = async {
-            self.store.meta.put(&self.promise_key, &(timeout.as_millis() as u64).to_le_bytes())?;
-            self.store.flush().await
-        };
+        let bytes = (timeout.as_millis() as u64).to_le_bytes();
+        let written = self.store.put_durable(&self.promise_key, &bytes);
         written.await.map_err(|error| self.fault.raise("write the lease duration", error))
     }
 
@@ -114,12 +107,8 @@ impl VoteStore {
     /// Stores a vote durably without updating the lease.
     pub(crate) async fn persist(&self, vote: &Vote) -> io::Result<()> {
         let bytes = codec::vote_to_wire(vote).encode_to_vec();
-        let written = async {
-            self.store.meta.put(&self.vote_key, &bytes)?;
-            self.store.flush().await
-        };
         let raise = |error| self.fault.raise(WRITE_VOTE, error);
-        let needs_fallback = match written.await {
+        let needs_fallback = match self.store.put_durable(&self.vote_key, &bytes).await {
             Ok(()) => false,
             Err(error) if self.has_watermark_fallback && is_out_of_space(&error) => true,
             Err(error) => return Err(raise(error)),

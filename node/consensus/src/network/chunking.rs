@@ -26,7 +26,8 @@ pub(super) fn split(
 ) -> impl Stream<Item = wire::AppendRequest> {
     let large = request.entries.iter_mut().filter(|entry| entry.payload.len() > 2 * chunk_bytes);
     let payloads: Vec<_> = large.map(detach_payload).collect();
-    let chunks = payloads.into_iter().flat_map(move |payload| chunk_messages(payload, chunk_bytes));
+    let chunks = payloads.into_iter().flat_map(move |payload| split_chunks(payload, chunk_bytes));
+    let chunks = chunks.map(|chunk| wire::AppendRequest { chunk, ..Default::default() });
     stream::iter(std::iter::once(request).chain(chunks))
 }
 
@@ -37,15 +38,10 @@ fn detach_payload(entry: &mut wire::Entry) -> Bytes {
     payload
 }
 
-fn chunk_messages(
-    mut payload: Bytes,
-    chunk_bytes: usize,
-) -> impl Iterator<Item = wire::AppendRequest> {
-    let chunks = std::iter::from_fn(move || {
-        let chunk = payload.split_to(chunk_bytes.min(payload.len()));
-        (!chunk.is_empty()).then_some(chunk)
-    });
-    chunks.map(|chunk| wire::AppendRequest { chunk, ..Default::default() })
+pub(super) fn split_chunks(mut bytes: Bytes, chunk_bytes: usize) -> impl Iterator<Item = Bytes> {
+    std::iter::from_fn(move || {
+        (!bytes.is_empty()).then(|| bytes.split_to(chunk_bytes.min(bytes.len())))
+    })
 }
 
 /// Reassembles requests from received messages. The stream ends after an error.

@@ -34,7 +34,6 @@ pub(crate) use self::cutoff::ReplicationCutoff;
 use self::pacer::Pacer;
 use crate::codec;
 use crate::integrity::LeaderViewSource;
-use crate::lease::Lease;
 use crate::log::LogBounds;
 use crate::snapshot_store::SnapshotData;
 use crate::snapshot_stream::Isolation;
@@ -51,7 +50,6 @@ pub(crate) struct NetworkFactory {
     /// A route from this node.
     pub(crate) route: wire::Route,
     pub(crate) peers: Peers,
-    pub(crate) lease: Lease,
     pub(crate) acks: AckRecorder,
     /// Where snapshot files are read.
     pub(crate) offload: Offload,
@@ -69,7 +67,7 @@ impl NetworkFactory {
     /// since. A resuming node always sends one, because its entries may still be accepted.
     fn leader_view(&self, vote: &Vote, follower: RaftId) -> Option<wire::LeaderView> {
         let term = Term(vote.leader_id.term);
-        (self.lease.leader_term() == Some(term) || self.views.resume_state.is_resuming())
+        (self.acks.lease.leader_term() == Some(term) || self.views.resume_state.is_resuming())
             .then(|| self.views.view(term, follower))
     }
 }
@@ -80,7 +78,6 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     async fn new_client(&mut self, target: RaftId, _node: &EmptyNode) -> Network {
         let route = wire::Route { to: target, ..self.route.clone() };
         Network {
-            target,
             route,
             factory: self.clone(),
             stream: Mutex::new(None),
@@ -95,7 +92,6 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
 /// One openraft task's client for one member.
 pub(crate) struct Network {
-    target: RaftId,
     route: wire::Route,
     factory: NetworkFactory,
     /// Never locked. The mutex only makes the network `Sync`, which openraft requires and a pending
@@ -107,14 +103,15 @@ pub(crate) struct Network {
 
 impl Network {
     fn client(&self, class: TrafficClass) -> Result<RaftClient<Channel>, RpcError> {
-        self.factory.peers.raft_client(self.target, class).map_err(unreachable)
+        self.factory.peers.raft_client(self.route.to, class).map_err(unreachable)
     }
 
     /// Returns the append stream, opening a new one if necessary.
     fn open_stream(&mut self) -> Result<&mut AppendStream, RpcError> {
         if self.stream().is_none() {
             let (client, acks) = (self.client(self.class)?, self.factory.acks.clone());
-            let opened = AppendStream::open(client, self.target, acks, self.factory.message_bytes);
+            let opened =
+                AppendStream::open(client, self.route.to, acks, self.factory.message_bytes);
             *self.stream() = Some(opened);
         }
         Ok(self.stream().as_mut().expect("the stream was opened above"))
@@ -134,8 +131,7 @@ impl Network {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-fn unreachable(error: io::Error) -> RpcError {
+fn unreachable<E: std::error::Error + 'static>(error: E) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
@@ -145,8 +141,7 @@ fn status_to_rpc_error(status: &Status) -> RpcError {
 }
 
 fn decode_vote_reply(reply: wire::VoteReply) -> Result<VoteResponse<TypeConfig>, RpcError> {
-    let vote = codec::vote_from_wire(reply.vote)
-        .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
+    let vote = codec::vote_from_wire(reply.vote).map_err(unreachable)?;
     Ok(VoteResponse::new(vote, reply.last.map(codec::log_id_from_wire), reply.granted))
 }
 
@@ -178,7 +173,10 @@ where
         if let Ok(Ok(matched)) = &result {
             let matched = matched.map(|last| LogIndex(last.index));
             if let Some(index) = matched {
-                self.network.factory.timeline.record(Stage::Replicated(self.network.target), index);
+                self.network
+                    .factory
+                    .timeline
+                    .record(Stage::Replicated(self.network.route.to), index);
                 self.record_match(index);
             }
             self.next_index = Some(LogIndex::after(matched));
@@ -191,9 +189,9 @@ where
 
     /// Tells the pacer whether the quorum needed this follower for new entries through `index`.
     fn record_match(&mut self, index: LogIndex) {
-        let Network { factory, target, class, .. } = &*self.network;
+        let Network { factory, route, class, .. } = &*self.network;
         if *class == TrafficClass::Entries && self.next_index <= Some(index) {
-            self.pacer.set_urgent(factory.acks.followers.record_match(*target, index));
+            self.pacer.set_urgent(factory.acks.followers.record_match(route.to, index));
         }
     }
 
@@ -306,7 +304,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            if self.class == TrafficClass::Control && self.factory.acks.skips_heartbeat(self.target)
+            if self.class == TrafficClass::Control
+                && self.factory.acks.skips_heartbeat(self.route.to)
             {
                 return Ok(stream::empty().boxed());
             }
@@ -351,15 +350,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let mut client = self.client(TrafficClass::Snapshots)?;
-        let read_error = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
         let build_header = |snapshot: &Snapshot| {
             let header = snapshot::build_header(self.route.clone(), Some(&vote), snapshot)?;
             Ok(wire::SnapshotHeader {
-                view: self.factory.leader_view(&vote, self.target),
+                view: self.factory.leader_view(&vote, self.route.to),
                 ..header
             })
         };
-        let mut header = build_header(&snapshot).map_err(read_error)?;
+        let mut header = build_header(&snapshot).map_err(unreachable::<io::Error>)?;
         let NetworkFactory { offload, message_bytes, .. } = self.factory;
         let send = async {
             // This also keeps an unreachable follower from causing a serialization.
@@ -380,8 +378,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             closed = cancel => return Err(StreamingError::Closed(closed)),
         };
         let reply = reply.map_err(|status| status_to_rpc_error(&status))?.into_inner();
-        let vote = codec::vote_from_wire(reply.vote)
-            .map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
+        let vote = codec::vote_from_wire(reply.vote).map_err(unreachable)?;
         Ok(SnapshotResponse::new(vote))
     }
 
@@ -391,7 +388,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         // However the transfer was started, this request releases the followers from their leases.
-        self.factory.lease.revoke();
+        self.factory.acks.lease.revoke();
         let message = wire::TransferLeaderRequest {
             route: Some(self.route.clone()),
             from_leader: Some(codec::vote_to_wire(request.from_leader())),

@@ -32,6 +32,7 @@ use crate::types::TypeConfig;
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
 
 /// Pacing state of one replication session: a run of append requests from openraft to one follower.
+#[derive(Default)]
 pub(super) struct Pacer {
     log_bounds: LogBounds,
     /// The last sent index plus one.
@@ -46,13 +47,7 @@ pub(super) struct Pacer {
 
 impl Pacer {
     pub(super) fn new(log_bounds: LogBounds) -> Self {
-        Self {
-            log_bounds,
-            next_index: LogIndex::FIRST,
-            is_drained: false,
-            is_urgent: true,
-            commit_timer: None,
-        }
+        Self { log_bounds, is_urgent: true, ..Self::default() }
     }
 
     /// Whether to poll openraft for a request now. `is_busy` says that a request is still

@@ -9,6 +9,7 @@ use quoris_proto::raft as wire;
 use quoris_proto::raft::snapshot_chunk::Part;
 
 use super::Snapshot;
+use super::chunking::split_chunks;
 use crate::codec;
 use crate::snapshot_store::SnapshotData;
 use crate::snapshot_stream::OutgoingSnapshot;
@@ -71,17 +72,9 @@ pub(crate) fn outgoing_stream(
 
 fn with_header(
     header: wire::SnapshotHeader,
-    reads: impl Stream<Item = Vec<Bytes>>,
+    reads: impl Stream<Item = impl Iterator<Item = Bytes>>,
 ) -> impl Stream<Item = wire::SnapshotChunk> {
     let data = reads.flat_map(stream::iter).map(Part::Data);
     let parts = stream::once(async move { Part::Header(header) }).chain(data);
     parts.map(|part| wire::SnapshotChunk { part: Some(part) })
-}
-
-fn split_chunks(mut bytes: Bytes, chunk_bytes: usize) -> Vec<Bytes> {
-    let mut chunks = Vec::with_capacity(bytes.len().div_ceil(chunk_bytes));
-    while !bytes.is_empty() {
-        chunks.push(bytes.split_to(chunk_bytes.min(bytes.len())));
-    }
-    chunks
 }

@@ -5,12 +5,10 @@ mod registry;
 mod snapshot_receiver;
 
 use std::io;
-use std::pin::Pin;
 use std::time::Duration;
 
-use futures::stream::{self, Stream, StreamExt};
+use futures::stream::{self, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::errors::Fatal;
 use openraft::metrics::WaitError;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
@@ -23,6 +21,7 @@ use quoris_proto::raft::raft_server::Raft;
 use quoris_types::{LogIndex, Term};
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 pub use self::registry::Registry;
@@ -49,19 +48,15 @@ impl RaftHandler for Registry {
     }
 }
 
-type AppendReplyStream = Pin<Box<dyn Stream<Item = Result<wire::AppendReply, Status>> + Send>>;
-
-type SnapshotChunkStream = Pin<Box<dyn Stream<Item = Result<wire::SnapshotChunk, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl Raft for RaftService {
-    type AppendStreamStream = AppendReplyStream;
-    type FetchSnapshotStream = SnapshotChunkStream;
+    type AppendStreamStream = BoxStream<wire::AppendReply>;
+    type FetchSnapshotStream = BoxStream<wire::SnapshotChunk>;
 
     async fn append_stream(
         &self,
         request: Request<Streaming<wire::AppendRequest>>,
-    ) -> Result<Response<AppendReplyStream>, Status> {
+    ) -> Result<Response<BoxStream<wire::AppendReply>>, Status> {
         let mut inbound = request.into_inner();
         let first = inbound.message().await?;
         let mut first =
@@ -102,13 +97,18 @@ impl Raft for RaftService {
             )?;
             Ok(request)
         });
-        let requests = requests.scan((), until_error);
+        // An invalid request ends the stream. The leader gets no reply and opens a new stream.
+        let requests = requests.scan((), |(), request| {
+            let log =
+                |status: &Status| tracing::debug!(error = status.message(), "append stream ended");
+            std::future::ready(request.inspect_err(log).ok())
+        });
         let replies = async_stream::try_stream! {
             let results = follower.scope.run(async { follower.raft.stream_append(requests) }).await;
             let committed = follower.raft.metrics().borrow_watched().local_committed;
             let mut committed_entries = committed.map_or(0, |last| last.index + 1);
             for await result in results {
-                let result = result.map_err(|fatal| group_stopped_status(&fatal))?;
+                let result = result.map_err(group_stopped)?;
                 yield encode_append_reply(&result, &follower, std::mem::take(&mut committed_entries));
             }
         };
@@ -148,7 +148,7 @@ impl Raft for RaftService {
         let mut header = request.into_inner();
         let member = self.groups.find(header.route.take())?;
         if let Some(fault) = member.fault.watch().borrow().as_ref() {
-            return Err(Status::unavailable(format!("the group has stopped: {fault}")));
+            return Err(group_stopped(fault));
         }
         let received = member.snapshot_receiver.received_bytes(&header).await;
         Ok(Response::new(wire::FindSnapshotReply { received }))
@@ -183,8 +183,7 @@ impl Raft for RaftService {
         };
         let snapshot = openraft::Snapshot { meta, snapshot };
         let install = member.raft.install_full_snapshot(vote, snapshot);
-        let response =
-            member.scope.run(install).await.map_err(|fatal| group_stopped_status(&fatal))?;
+        let response = member.scope.run(install).await.map_err(group_stopped)?;
         let vote = Some(codec::vote_to_wire(&response.vote));
         Ok(Response::new(wire::SnapshotReply { vote }))
     }
@@ -204,7 +203,7 @@ impl Raft for RaftService {
             request.last.map(codec::log_id_from_wire),
         );
         let result = member.scope.run(member.raft.handle_transfer_leader(transfer)).await;
-        let reply = match result.map_err(|fatal| group_stopped_status(&fatal))? {
+        let reply = match result.map_err(group_stopped)? {
             Ok(()) => wire::TransferLeaderReply { accepted: true, reason: String::new() },
             Err(error) => wire::TransferLeaderReply { accepted: false, reason: error.to_string() },
         };
@@ -215,7 +214,7 @@ impl Raft for RaftService {
     async fn fetch_snapshot(
         &self,
         request: Request<wire::FetchSnapshotRequest>,
-    ) -> Result<Response<SnapshotChunkStream>, Status> {
+    ) -> Result<Response<BoxStream<wire::SnapshotChunk>>, Status> {
         let wire::FetchSnapshotRequest { route, index } = request.into_inner();
         let member = self.groups.find(route.clone())?;
         if member.resumer.is_some() {
@@ -224,7 +223,7 @@ impl Raft for RaftService {
         let newest = member.scope.run(snapshot_covering(&member, LogIndex(index))).await?;
         let header = snapshot::build_header(route.unwrap_or_default(), None, &newest);
         let header = header.map_err(|error| Status::internal(error.to_string()))?;
-        let offload = member.snapshot_receiver.store().offload();
+        let offload = member.integrity.snapshots.offload();
         let message_bytes = member.snapshot_receiver.message_bytes;
         let chunks =
             snapshot::chunk_stream(header, newest.snapshot, offload, message_bytes).map(Ok);
@@ -340,7 +339,7 @@ fn check_applied_not_superseded(
 /// Returns this node's newest snapshot once it covers `index`, triggering a new one if necessary.
 async fn snapshot_covering(member: &Member, index: LogIndex) -> Result<Snapshot, Status> {
     loop {
-        let newest = member.snapshot_receiver.store().newest();
+        let newest = member.integrity.snapshots.newest();
         let newest = newest.map_err(|error| Status::internal(error.to_string()))?;
         if let Some((meta, snapshot)) = newest
             && meta.last_log_id.is_some_and(|last| last.index >= index.0)
@@ -351,9 +350,7 @@ async fn snapshot_covering(member: &Member, index: LogIndex) -> Result<Snapshot,
         let wait = raft.wait(Some(SNAPSHOT_POLL_INTERVAL));
         match wait.applied_index_at_least(Some(index.0), "the index is applied").await {
             // A snapshot in progress may be too old. The next iteration then triggers another.
-            Ok(_) => {
-                raft.trigger().snapshot().await.map_err(|fatal| group_stopped_status(&fatal))?
-            }
+            Ok(_) => raft.trigger().snapshot().await.map_err(group_stopped)?,
             Err(WaitError::Timeout(..)) => continue,
             Err(WaitError::ShuttingDown) => {
                 return Err(Status::unavailable("the group has stopped"));
@@ -417,17 +414,6 @@ fn decode_append_request(
     })
 }
 
-/// Ends the stream at the first invalid request. The leader gets no reply and opens a new stream.
-fn until_error<T>(_: &mut (), request: Result<T, Status>) -> std::future::Ready<Option<T>> {
-    std::future::ready(match request {
-        Ok(request) => Some(request),
-        Err(status) => {
-            tracing::debug!(error = status.message(), "append stream ended");
-            None
-        }
-    })
-}
-
 fn encode_append_reply(
     result: &StreamAppendResult<TypeConfig>,
     member: &Member,
@@ -452,7 +438,7 @@ fn encode_append_reply(
     }
 }
 
-fn group_stopped_status(fatal: &Fatal<TypeConfig>) -> Status {
+fn group_stopped(fatal: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("the group has stopped: {fatal}"))
 }
 

@@ -74,10 +74,6 @@ pub(crate) struct Registration {
 }
 
 impl Registry {
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// Rejects all further Raft calls from or to these nodes.
     pub fn fence(&self, nodes: impl IntoIterator<Item = RaftId>) {
         self.fenced.lock().expect("the mutex is not poisoned").extend(nodes);

@@ -76,10 +76,6 @@ impl SnapshotReceiver {
         Self { snapshots, message_bytes, partial: Arc::default() }
     }
 
-    pub(super) fn store(&self) -> &SnapshotStore {
-        &self.snapshots
-    }
-
     /// Returns how many bytes of this snapshot have been received. Waits for a transfer in progress
     /// to end.
     pub(super) async fn received_bytes(&self, header: &wire::SnapshotHeader) -> u64 {
@@ -108,7 +104,7 @@ impl SnapshotReceiver {
     ) -> Result<SnapshotData, Status> {
         let write_bytes = MESSAGES_PER_WRITE * self.message_bytes;
         let SnapshotStore::Files { snapshots, offload, .. } = &self.snapshots else {
-            return receive_in_memory(header, inbound, write_bytes).await;
+            return receive_in_memory(header, inbound).await;
         };
         let mut current = self.partial.lock().await;
         let id = SnapshotId::from_header(header);
@@ -176,21 +172,13 @@ async fn read_buffered(
 async fn receive_in_memory(
     header: &wire::SnapshotHeader,
     inbound: &mut Streaming<wire::SnapshotChunk>,
-    buffer_bytes: usize,
 ) -> Result<SnapshotData, Status> {
     if header.total_bytes > IN_MEMORY_BYTES_MAX {
         return Err(Status::invalid_argument("the snapshot exceeds the size limit"));
     }
-    let mut bytes = Vec::new();
-    loop {
-        let data = read_buffered(inbound, buffer_bytes).await?;
-        if data.is_empty() {
-            break;
-        }
-        bytes.extend_from_slice(&data);
-        if bytes.len() as u64 > header.total_bytes {
-            return Err(Status::invalid_argument("more bytes than announced"));
-        }
+    let bytes = read_buffered(inbound, header.total_bytes as usize + 1).await?;
+    if bytes.len() as u64 > header.total_bytes {
+        return Err(Status::invalid_argument("more bytes than announced"));
     }
     if bytes.len() as u64 != header.total_bytes {
         return Err(Status::aborted("fewer bytes than announced"));

@@ -29,7 +29,7 @@ use quoris_env::{
     Clock, Durability, Offload, ReplicationLimits, Tcp, Transport, spawn_thread, sync_inline,
     sync_on_threads,
 };
-use quoris_storage::{Compaction, Disk, DiskMeta, LogOptions, MemoryDisk, Meta, RealDisk};
+use quoris_storage::{Compaction, Disk, LogOptions, MemoryDisk, Meta, RealDisk};
 use quoris_types::{GroupId, LogPosition, RaftId};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -324,7 +324,8 @@ impl NodeConfig {
         let (stop, stopped) = oneshot::channel::<()>();
         let groups = env.registry.clone();
         // `Admission` limits incoming bus connections.
-        let (peers, admission) = (env.peers.clone(), Admission::new(self.setup.timing));
+        let (peers, admission) =
+            (env.peers.clone(), Admission::new(self.setup.timing, quoris_bus::UNAUTHENTICATED_MAX));
         let bus = Bus {
             groups,
             admin,
@@ -377,15 +378,14 @@ impl NodeConfig {
             watchdog
         });
         // `Meta` is the metadata store, which holds votes and membership.
-        let (disk, meta): (Arc<dyn Disk>, Arc<dyn Meta>) = if self.setup.uses_real_disk {
+        let (disk, meta): (Arc<dyn Disk>, Arc<Meta>) = if self.setup.uses_real_disk {
             let disk: Arc<dyn Disk> = Arc::new(RealDisk);
             let dir = self.dir.path().join("meta");
-            let meta =
-                DiskMeta::open_with_compaction(disk.clone(), &dir, Compaction::Thread).unwrap();
+            let meta = Meta::open_with_compaction(disk.clone(), &dir, Compaction::Thread).unwrap();
             (disk, Arc::new(meta))
         } else {
             let disk = self.disk.mount();
-            (disk.clone(), Arc::new(DiskMeta::open(disk, Path::new("meta")).unwrap()))
+            (disk.clone(), Arc::new(Meta::open(disk, Path::new("meta")).unwrap()))
         };
         let uses_real_disk = self.setup.uses_real_disk;
         GroupEnv {
@@ -395,7 +395,7 @@ impl NodeConfig {
             syncers: if uses_real_disk { Arc::new(sync_on_threads) } else { Arc::new(sync_inline) },
             offload: if uses_real_disk { Offload::Threads } else { Offload::Inline },
             peers,
-            registry: Registry::new(),
+            registry: Registry::default(),
             clock: NodeClock::new(Rc::new(TestClock(tokio::time::Instant::now()))),
             scope: RngScope::new(self.id),
             watchdog,

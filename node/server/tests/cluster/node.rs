@@ -15,7 +15,7 @@ use quoris_env::{Entropy, Env, Exit, Offload, Tcp, sync_inline};
 use quoris_resp::encode_command;
 use quoris_server::{Node, SystemClock};
 use quoris_shard::testing;
-use quoris_storage::{DataDir, DiskMeta, MemoryDisk};
+use quoris_storage::{DataDir, MemoryDisk, Meta};
 use quoris_tests::ports::free_port;
 use tokio::sync::{mpsc, oneshot};
 
@@ -179,7 +179,7 @@ async fn run_node(
     let dir = Path::new("/node");
     let entropy = Rc::new(CounterEntropy(Cell::new(number << 32)));
     let data = DataDir::open(&disk, dir, entropy.next_id()).expect("the directory opens");
-    let meta = DiskMeta::open(Arc::clone(&disk), &dir.join("meta")).expect("the metadata opens");
+    let meta = Meta::open(Arc::clone(&disk), &dir.join("meta")).expect("the metadata opens");
     let env = Env {
         transport: Tcp,
         disk,

@@ -15,7 +15,7 @@ use quoris_gateway::Routes;
 use quoris_gateway::session::{ConnectionState, Session};
 use quoris_resp::Reply;
 use quoris_server::{Node, SystemClock};
-use quoris_storage::{DataDir, Disk, DiskMeta, MemoryDisk, PendingSync, Syncer};
+use quoris_storage::{DataDir, Disk, MemoryDisk, Meta, PendingSync, Syncer};
 use quoris_tests::ports::free_port;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -48,8 +48,7 @@ pub fn test_env_on(memory: &MemoryDisk) -> Env<Tcp> {
     let dir = std::path::Path::new("/node");
     let entropy = Rc::new(CounterEntropy(std::cell::Cell::new(0)));
     let data = DataDir::open(&disk, dir, entropy.next_id()).expect("the data directory opens");
-    let meta =
-        DiskMeta::open(Arc::clone(&disk), &dir.join("meta")).expect("the metadata store opens");
+    let meta = Meta::open(Arc::clone(&disk), &dir.join("meta")).expect("the metadata store opens");
     Env {
         transport: Tcp,
         disk,

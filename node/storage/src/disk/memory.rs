@@ -14,6 +14,7 @@ mod faults;
 mod state;
 
 use std::io;
+use std::iter::repeat_n;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -57,8 +58,11 @@ impl MemoryDisk {
 
     /// Returns a handle for one run of a node, which is invalid after the next crash.
     pub fn mount(&self) -> Arc<dyn Disk> {
-        let generation = self.state().generation;
-        Arc::new(MemoryDisk { state: self.state.clone(), mount_generation: Some(generation) })
+        Arc::new(self.mounted(&self.state()))
+    }
+
+    fn mounted(&self, state: &State) -> MemoryDisk {
+        MemoryDisk { state: self.state.clone(), mount_generation: Some(state.generation) }
     }
 
     /// Simulates a power failure: loses unsynced data as determined by `seed`, and invalidates open
@@ -81,17 +85,17 @@ impl MemoryDisk {
 
     /// The next `count` writes fail, each after half of its bytes.
     pub fn fail_writes(&self, fault: Fault, count: u32) {
-        self.state().faults.writes.set(fault, count);
+        self.state().faults.writes = Some(repeat_n(fault, count as usize));
     }
 
     /// The next `count` file syncs fail and lose the bytes they were for.
     pub fn fail_syncs(&self, fault: Fault, count: u32) {
-        self.state().faults.syncs.set(fault, count);
+        self.state().faults.syncs = Some(repeat_n(fault, count as usize));
     }
 
     /// The next `count` creations, renames, removals and directory syncs fail.
     pub fn fail_directory_ops(&self, fault: Fault, count: u32) {
-        self.state().faults.directory_ops.set(fault, count);
+        self.state().faults.directory_ops = Some(repeat_n(fault, count as usize));
     }
 
     /// While the disk is full, files can be overwritten but not created or extended.
@@ -143,8 +147,9 @@ impl MemoryDisk {
 
     fn checked_state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state();
-        if let Some(generation) = self.mount_generation {
-            state.check_generation(generation)?;
+        if self.mount_generation.is_some_and(|generation| generation != state.generation) {
+            let reason = "opened before the simulated disk crashed";
+            return Err(io::Error::new(io::ErrorKind::BrokenPipe, reason));
         }
         Ok(state)
     }
@@ -158,8 +163,7 @@ impl Disk for MemoryDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let mut state = self.checked_state()?;
         let inode = state.open(path, mode)?;
-        let generation = state.generation;
-        Ok(Box::new(MemoryFile { state: self.state.clone(), generation, inode }))
+        Ok(Box::new(MemoryFile { disk: self.mounted(&state), inode }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -191,35 +195,25 @@ impl Disk for MemoryDisk {
         if !state.locks.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let generation = state.generation;
         let path = path.to_owned();
-        Ok(Box::new(MemoryLock { state: self.state.clone(), generation, path }))
+        Ok(Box::new(MemoryLock { disk: self.mounted(&state), path }))
     }
 }
 
 #[derive(Debug)]
 struct MemoryFile {
-    state: Arc<Mutex<State>>,
-    generation: u64,
+    disk: MemoryDisk,
     inode: u64,
-}
-
-impl MemoryFile {
-    fn checked_state(&self) -> io::Result<MutexGuard<'_, State>> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.check_generation(self.generation)?;
-        Ok(state)
-    }
 }
 
 impl DiskFile for MemoryFile {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.checked_state()?.write(self.inode, bytes, offset)
+        self.disk.checked_state()?.write(self.inode, bytes, offset)
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let state = self.checked_state()?;
-        let content = state.inode(self.inode).content();
+        let state = self.disk.checked_state()?;
+        let content = state.content(self.inode);
         let range = offset as usize..offset as usize + buffer.len();
         let bytes = content.get(range).ok_or(io::ErrorKind::UnexpectedEof)?;
         buffer.copy_from_slice(bytes);
@@ -227,19 +221,19 @@ impl DiskFile for MemoryFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.checked_state()?.inode(self.inode).content().len() as u64)
+        Ok(self.disk.checked_state()?.content(self.inode).len() as u64)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.checked_state()?.set_len(self.inode, len)
+        self.disk.checked_state()?.set_len(self.inode, len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.checked_state()?.sync(self.inode)
+        self.disk.checked_state()?.sync(self.inode)
     }
 
     fn io_pressure(&self) -> IoPressure {
-        match self.checked_state() {
+        match self.disk.checked_state() {
             Ok(state) if state.faults.is_slow => IoPressure::Slow,
             _ => IoPressure::None,
         }
@@ -248,8 +242,7 @@ impl DiskFile for MemoryFile {
 
 #[derive(Debug)]
 struct MemoryLock {
-    state: Arc<Mutex<State>>,
-    generation: u64,
+    disk: MemoryDisk,
     path: PathBuf,
 }
 
@@ -257,8 +250,7 @@ impl DiskLock for MemoryLock {}
 
 impl Drop for MemoryLock {
     fn drop(&mut self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.generation == self.generation {
+        if let Ok(mut state) = self.disk.checked_state() {
             state.locks.remove(&self.path);
         }
     }

@@ -4,7 +4,7 @@
     reason = "the latency of a real disk is measured in real time"
 )]
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
@@ -110,11 +110,8 @@ impl Disk for RealDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Box::new(RealLock(file))),
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
+        file.try_lock()?;
+        Ok(Box::new(file))
     }
 }
 
@@ -164,7 +161,4 @@ impl DiskFile for RealFile {
 }
 
 /// The kernel releases the lock when the descriptor is closed.
-#[derive(Debug)]
-struct RealLock(#[expect(dead_code, reason = "held open for the lock on it")] File);
-
-impl DiskLock for RealLock {}
+impl DiskLock for File {}

@@ -34,7 +34,7 @@ use super::record::{self, Record, RecordHeader, RecordKind};
 use super::segment::{HEADER_BYTES, Header, LogFileName, parse_name, segment_name};
 use super::tail::{LogItem, LogTail};
 use super::timeline::Timeline;
-use crate::disk::{Disk, DiskFile, OpenMode, replace_file, replace_shared_file};
+use crate::disk::{Disk, DiskFile, OpenMode, replace_file, replace_with_mode};
 use crate::frame::FramePosition;
 use crate::{read_file, utc};
 
@@ -143,7 +143,8 @@ impl Archive {
         };
         publish().map_err(LogError::io("rename the segment", &path))?;
         self.remove_duplicates()?;
-        self.append_to_manifest(&line, node)
+        let text = Some(self.manifest()).filter(|text| !text.is_empty());
+        self.write_manifest(&[text.unwrap_or(MANIFEST_HEADER.into()), line.into()].concat(), node)
     }
 
     /// Atomically replaces the watermarks of `node`, which prove how far the archive is complete
@@ -223,15 +224,6 @@ impl Archive {
         }
     }
 
-    fn append_to_manifest(&self, line: &str, writer: &str) -> Result<(), LogError> {
-        let mut text = self.manifest();
-        if text.is_empty() {
-            text.extend_from_slice(MANIFEST_HEADER.as_bytes());
-        }
-        text.extend_from_slice(line.as_bytes());
-        self.write_manifest(&text, writer)
-    }
-
     /// Reads the manifest, which a replay does not need. Empty on any error.
     fn manifest(&self) -> Vec<u8> {
         read_file(&*self.disk, &self.dir.join(MANIFEST_FILE)).unwrap_or_default()
@@ -239,7 +231,8 @@ impl Archive {
 
     fn write_manifest(&self, text: &[u8], writer: &str) -> Result<(), LogError> {
         let path = self.dir.join(MANIFEST_FILE);
-        let result = replace_shared_file(&*self.disk, &path, writer, text);
+        let temporary = path.with_extension(format!("{writer}.tmp"));
+        let result = replace_with_mode(&*self.disk, (&temporary, &path), text, OpenMode::Truncate);
         result.map_err(LogError::io("write the manifest", &path))
     }
 }

@@ -68,13 +68,6 @@ impl Cache {
         }
     }
 
-    /// Forgets everything up to `index`.
-    pub fn purge(&mut self, index: LogIndex) {
-        while self.first_index().is_some_and(|first| first <= index) {
-            self.pop_front();
-        }
-    }
-
     fn pop_front(&mut self) {
         let record = self.records.pop_front().expect("the cache is not empty");
         self.bytes -= memory_bytes(&record);

@@ -19,7 +19,7 @@ use super::Log;
 use super::record::{self, Record, RecordHeader};
 use super::segment::SegmentFile;
 use crate::disk::IoPressure;
-use crate::frame::{FrameChecksum, FramePosition};
+use crate::frame::{self, FramePosition};
 
 /// Size of one write, small enough that the checksummed bytes are still in the CPU cache.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -61,14 +61,15 @@ impl DeferredWrite {
 
     fn write_chunks(&self) -> io::Result<()> {
         let (file, mut offset) = (&self.file.file, self.position.offset + self.header.len() as u64);
-        let mut checksum = FrameChecksum::begin(self.position, &self.header);
+        let len = frame::encode_length(record::FIXED_BODY_BYTES + self.payload.len());
+        let mut checksum = frame::checksum(self.position, len, &self.header[frame::HEADER_BYTES..]);
         for chunk in self.payload.chunks(CHUNK_BYTES) {
-            checksum.add(chunk);
+            checksum = crc32c::crc32c_append(checksum, chunk);
             file.write_all_at(chunk, offset)?;
             offset += chunk.len() as u64;
         }
         let mut header = self.header;
-        checksum.finish(&mut header);
+        header[4..frame::HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
         file.write_all_at(&header, self.position.offset)
     }
 }

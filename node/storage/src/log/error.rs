@@ -8,11 +8,7 @@ use quoris_types::LogIndex;
 /// An error of a [`Log`](super::Log) or an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// An I/O operation failed.
-    #[error(
-        "{path}: cannot {action}: {source}; check the device and its free space",
-        path = path.display()
-    )]
+    #[error("{path}: cannot {action}: {source}; check the device and its free space")]
     Io {
         /// The failed operation, as a verb phrase.
         action: &'static str,
@@ -23,8 +19,7 @@ pub enum LogError {
     #[error(
         "{path}: the record at byte {offset} is damaged ({detail}) and is not the torn end of the \
          log; restore the data directory from a backup, or let this node be rebuilt by its peers: \
-         see cluster-cli repair",
-        path = path.display()
+         see cluster-cli repair"
     )]
     Corrupt {
         /// The segment.
@@ -38,8 +33,7 @@ pub enum LogError {
     #[error(
         "{path}: the record at byte {offset} is incomplete, and a restart discards the records \
          after it; with appendfsync no, a crash can leave such an end, which needs no repair, and a \
-         running node may still be writing the record",
-        path = path.display()
+         running node may still be writing the record"
     )]
     Gap {
         /// The segment.
@@ -50,8 +44,7 @@ pub enum LogError {
     /// A segment's header is unreadable, or of another format.
     #[error(
         "{path}: {detail}; restore the data directory from a backup, or let this node be rebuilt by \
-         its peers: see cluster-cli repair",
-        path = path.display()
+         its peers: see cluster-cli repair"
     )]
     InvalidSegment {
         /// The segment.
@@ -61,18 +54,14 @@ pub enum LogError {
     /// The segment is from before the first release.
     #[error(
         "{path}: written by a development build; read it with that build's cluster-cli, or carry \
-         the data over with its `restore --until` and then `cluster-cli import`",
-        path = path.display()
+         the data over with its `restore --until` and then `cluster-cli import`"
     )]
     DevelopmentBuild { path: PathBuf },
     /// The directory contains a file that does not belong to the log.
-    #[error(
-        "{path}: not a segment of this log; move it away or choose another directory",
-        path = path.display()
-    )]
+    #[error("{path}: not a segment of this log; move it away or choose another directory")]
     UnknownFile { path: PathBuf },
     /// An earlier write or sync failed, so the end of the log is unknown.
-    #[error("{path}: not written because an earlier attempt failed ({detail})", path = path.display())]
+    #[error("{path}: not written because an earlier attempt failed ({detail})")]
     Failed {
         /// The directory of the log.
         path: PathBuf,
@@ -82,18 +71,21 @@ pub enum LogError {
         detail: String,
     },
     /// Records must follow each other without a gap, above what is purged.
-    #[error("{path}: log index {got} is out of order, expected {expected}; this is a bug, please \
-     report it", path = path.display())]
+    #[error(
+        "{path}: log index {got} is out of order, expected {expected}; this is a bug, please \
+     report it"
+    )]
     OutOfOrder {
         /// The directory of the log.
         path: PathBuf,
         /// The index that would have been accepted, or the lowest such.
         expected: LogIndex,
-        /// The index that was requested.
         got: LogIndex,
     },
     /// A record's payload exceeds what the format can hold.
-    #[error("{path}: a record of {len} bytes is larger than a log record can be; send smaller commands", path = path.display())]
+    #[error(
+        "{path}: a record of {len} bytes is larger than a log record can be; send smaller commands"
+    )]
     TooLarge {
         /// The directory of the log.
         path: PathBuf,

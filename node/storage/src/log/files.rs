@@ -118,11 +118,8 @@ impl Log {
         for removed in &self.segments[last_kept + 1..] {
             self.sync.forget_file(&removed.file);
         }
-        let ticket = SyncTicket::new(
-            Some(self.segments[last_kept].file.clone()),
-            self.append_offset,
-            self.sync.clone(),
-        );
+        let file = Some(self.segments[last_kept].file.clone());
+        let ticket = SyncTicket { file, last: None, ..self.sync_ticket() };
         ticket.run().map_err(|error| self.record_failure("sync the segment", last_kept, error))?;
         recover::remove_newest(&mut self.segments, last_kept + 1)
             .inspect_err(|error| self.sync.fail(error.kind(), &error.to_string()))

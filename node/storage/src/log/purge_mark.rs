@@ -19,6 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Buf as _;
 use quoris_types::{LogIndex, Term};
 
 use super::error::LogError;
@@ -46,7 +47,7 @@ pub(super) struct PurgeMark {
 #[derive(Clone, Debug)]
 pub(super) struct PurgeMarkFile(Arc<Mutex<PurgeMarkWriter>>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct PurgeMarkWriter {
     path: PathBuf,
     file: Option<Box<dyn DiskFile>>,
@@ -62,8 +63,7 @@ impl PurgeMarkFile {
         dir: &Path,
     ) -> Result<(PurgeMarkFile, Option<PurgeMark>), LogError> {
         let path = dir.join(FILE_NAME);
-        let mut writer =
-            PurgeMarkWriter { path, file: None, sequence: 0, newest: None, is_closed: false };
+        let mut writer = PurgeMarkWriter { path, ..PurgeMarkWriter::default() };
         let path = &writer.path;
         if disk.exists(path).map_err(LogError::io("look for the purge mark", path))? {
             let result = writer.recover(disk);
@@ -146,20 +146,10 @@ fn encode(sequence: u64, mark: PurgeMark) -> [u8; COPY_BYTES] {
 
 /// Returns the sequence number and the mark, or `None` if the copy was never written or is torn.
 fn decode(copy: &[u8; COPY_BYTES]) -> Option<(u64, PurgeMark)> {
-    let read_u64 = |offset: usize| {
-        u64::from_le_bytes(copy[offset..offset + 8].try_into().expect("the slice has eight bytes"))
-    };
-    let checksum = u32::from_le_bytes(copy[36..].try_into().expect("the slice has four bytes"));
-    let is_valid = copy[..8] == MAGIC && checksum == crc32c::crc32c(&copy[..36]);
-    is_valid.then(|| {
-        (
-            read_u64(8),
-            PurgeMark {
-                purged: (LogIndex(read_u64(16)), Term(read_u64(24))),
-                fsync_disabled: copy[32] & 1 == 1,
-            },
-        )
-    })
+    let read_u64 = |offset: usize| (&copy[offset..]).get_u64_le();
+    let is_valid = copy[..8] == MAGIC && copy[36..] == crc32c::crc32c(&copy[..36]).to_le_bytes();
+    let purged = (LogIndex(read_u64(16)), Term(read_u64(24)));
+    is_valid.then_some((read_u64(8), PurgeMark { purged, fsync_disabled: copy[32] & 1 == 1 }))
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ fn read_run(
             ReadStep::Invalid(detail) => return Err(corruption(detail)),
         };
         let (header, payload) = record::decode(body).map_err(corruption)?;
-        if header.kind.entry_kind().is_none() || header.index < next {
+        if header.kind.is_none() || header.index < next {
             continue;
         }
         match header.into_record(payload) {

@@ -1,6 +1,6 @@
 //! Log records and their encoding.
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use quoris_types::{LogIndex, Term};
 
 use crate::frame::{self, FramePosition};
@@ -26,15 +26,15 @@ pub struct Stamp {
     pub engine_version: u32,
 }
 
-/// The type of a Raft entry.
+/// The type of a Raft entry. The numbers are those of the file format, and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordKind {
     /// A leader's no-op.
-    Blank,
+    Blank = 1,
     /// Commands of clients.
-    Batch,
+    Batch = 2,
     /// A change of the group's members.
-    Membership,
+    Membership = 3,
 }
 
 /// One entry of the log.
@@ -58,74 +58,36 @@ impl Record {
     }
 }
 
-/// The kinds in the file format; the numbers are never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StoredKind {
-    Blank = 1,
-    Batch = 2,
-    Membership = 3,
-    /// `index` is the first index that no longer exists.
-    Truncate = 4,
-}
-
-impl From<RecordKind> for StoredKind {
-    fn from(kind: RecordKind) -> StoredKind {
-        match kind {
-            RecordKind::Blank => StoredKind::Blank,
-            RecordKind::Batch => StoredKind::Batch,
-            RecordKind::Membership => StoredKind::Membership,
-        }
-    }
-}
-
-impl StoredKind {
-    fn from_byte(byte: u8) -> Option<StoredKind> {
-        match byte {
-            1 => Some(StoredKind::Blank),
-            2 => Some(StoredKind::Batch),
-            3 => Some(StoredKind::Membership),
-            4 => Some(StoredKind::Truncate),
-            _ => None,
-        }
-    }
-
-    /// Returns the entry kind, or `None` for a truncate record.
-    pub fn entry_kind(self) -> Option<RecordKind> {
-        match self {
-            StoredKind::Blank => Some(RecordKind::Blank),
-            StoredKind::Batch => Some(RecordKind::Batch),
-            StoredKind::Membership => Some(RecordKind::Membership),
-            StoredKind::Truncate => None,
-        }
-    }
-}
+/// The kind of a record that discards all entries from its index on.
+const TRUNCATE: u8 = 4;
 
 /// All fields of a record except its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordHeader {
-    pub kind: StoredKind,
+    /// `None` for a truncate record.
+    pub kind: Option<RecordKind>,
     pub term: Term,
     pub index: LogIndex,
     pub stamp: Stamp,
 }
 
 impl RecordHeader {
-    /// The header of a control record, which has neither stamp nor payload.
-    pub fn control(kind: StoredKind, index: LogIndex, term: Term) -> RecordHeader {
-        RecordHeader { kind, term, index, stamp: Stamp::default() }
+    /// The header of a truncate record, which has neither term, stamp nor payload.
+    pub fn truncation(first_removed: LogIndex) -> RecordHeader {
+        RecordHeader { kind: None, term: Term(0), index: first_removed, stamp: Stamp::default() }
     }
 
     /// The header of an entry.
     pub fn from_record(record: &Record) -> RecordHeader {
         let Record { index, term, kind, stamp, .. } = *record;
-        RecordHeader { kind: kind.into(), term, index, stamp }
+        RecordHeader { kind: Some(kind), term, index, stamp }
     }
 
     /// Builds the entry with this header. Returns `None` for a truncate record.
     pub fn into_record(self, payload: &[u8]) -> Option<Record> {
         let RecordHeader { kind, term, index, stamp } = self;
         let payload = Bytes::copy_from_slice(payload);
-        Some(Record { index, term, kind: kind.entry_kind()?, stamp, payload })
+        Some(Record { index, term, kind: kind?, stamp, payload })
     }
 }
 
@@ -154,7 +116,7 @@ pub(super) fn encode_header(
     let mut bytes = [0; OVERHEAD_BYTES];
     bytes[..4].copy_from_slice(&frame::encode_length(FIXED_BODY_BYTES + payload_bytes));
     let body = &mut bytes[frame::HEADER_BYTES..];
-    body[0] = header.kind as u8;
+    body[0] = header.kind.map_or(TRUNCATE, |kind| kind as u8);
     body[1..9].copy_from_slice(&header.term.0.to_le_bytes());
     body[9..17].copy_from_slice(&header.index.0.to_le_bytes());
     body[17..25].copy_from_slice(&header.stamp.now_ms.to_le_bytes());
@@ -168,27 +130,25 @@ pub(super) fn encode_header(
 /// Returns the offset up to which the segment was known to be synced when the record at `offset`
 /// was written, or 0 if not even the header was.
 pub(super) fn synced_before(body: &[u8], offset: u64) -> u64 {
-    let unsynced = body.get(37..41).map_or(u32::MAX, |bytes| {
-        u32::from_le_bytes(bytes.try_into().expect("the slice has four bytes"))
-    });
+    let unsynced = body.get(37..41).map_or(u32::MAX, |mut bytes| bytes.get_u32_le());
     if unsynced == u32::MAX { 0 } else { offset.saturating_sub(u64::from(unsynced)) }
 }
 
 /// Decodes the body of a frame. The error describes the defect.
 pub(super) fn decode(body: &[u8]) -> Result<(RecordHeader, &[u8]), &'static str> {
-    let (fixed, payload) =
+    let (mut fixed, payload) =
         body.split_at_checked(FIXED_BODY_BYTES).ok_or("it is too short for a record")?;
-    let read_u64 = |offset: usize| {
-        u64::from_le_bytes(fixed[offset..offset + 8].try_into().expect("the slice has eight bytes"))
+    let kind = match fixed.get_u8() {
+        1 => Some(RecordKind::Blank),
+        2 => Some(RecordKind::Batch),
+        3 => Some(RecordKind::Membership),
+        TRUNCATE => None,
+        _ => return Err("its kind is unknown to this version"),
     };
-    let kind = StoredKind::from_byte(fixed[0]).ok_or("its kind is unknown to this version")?;
-    let engine_version =
-        u32::from_le_bytes(fixed[33..37].try_into().expect("the slice has four bytes"));
-    let stamp = Stamp { now_ms: read_u64(17), seed: read_u64(25), engine_version };
-    Ok((
-        RecordHeader { kind, term: Term(read_u64(1)), index: LogIndex(read_u64(9)), stamp },
-        payload,
-    ))
+    let (term, index) = (Term(fixed.get_u64_le()), LogIndex(fixed.get_u64_le()));
+    let (now_ms, seed) = (fixed.get_u64_le(), fixed.get_u64_le());
+    let stamp = Stamp { now_ms, seed, engine_version: fixed.get_u32_le() };
+    Ok((RecordHeader { kind, term, index, stamp }, payload))
 }
 
 #[cfg(test)]
@@ -324,10 +284,7 @@ mod tests {
         // CRC32C of 16 zero bytes (sequence 0, offset 0), the length and the body,
         // computed by another program.
         assert_eq!(bytes[4..8], 0x0852_75b9u32.to_le_bytes());
-        assert_eq!(
-            [StoredKind::Blank, StoredKind::Batch, StoredKind::Membership, StoredKind::Truncate]
-                .map(|kind| kind as u8),
-            [1, 2, 3, 4]
-        );
+        let kinds = [RecordKind::Blank, RecordKind::Batch, RecordKind::Membership];
+        assert_eq!((kinds.map(|kind| kind as u8), TRUNCATE), ([1, 2, 3], 4));
     }
 }

@@ -24,7 +24,7 @@ use quoris_types::{LogIndex, Term};
 use super::error::LogError;
 use super::index::{Run, SparseIndex};
 use super::purge_mark::{self, PurgeMarkFile};
-use super::record::{self, RecordHeader, StoredKind};
+use super::record::{self, RecordHeader};
 use super::segment::{HEADER_BYTES, Header, LogFileName, Segment, parse_name};
 use crate::disk::{Disk, OpenMode, parent, rewrite_in_place};
 use crate::frame::{self, ReadStep, Reader};
@@ -88,11 +88,27 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<RecoveredLog, 
     log.replay(segments, &headers)?;
     log.apply_purge_mark();
     check_no_missing_prefix(&log, headers.first(), leftover_count > 0)?;
-    drop_empty_newest(&mut log)?;
+    let next_index = log.last.map_or(LogIndex::FIRST, |(last, _)| last + 1);
+    if let [older @ .., newest] = &log.segments[..]
+        && newest.len == HEADER_BYTES as u64
+        && newest.first != next_index
+    {
+        // The records before this empty segment were lost. It would receive the next record and
+        // break the order of names.
+        let keep = older.len();
+        remove_newest(&mut log.segments, keep)?;
+    }
     if purged.is_some() && log.last == purged {
         removable.append(&mut log.segments);
     }
-    remove_purged_and_spares(disk, dir, &removable, &files.spares)?;
+    for segment in &removable {
+        tracing::info!(segment = %segment.path().display(), "removing a purged segment");
+        segment.remove()?;
+    }
+    // Spare files may hold records whose sequence number is no longer known, so none is recycled.
+    for path in files.spares.iter().map(|name| dir.join(name)) {
+        disk.remove_file(&path).map_err(LogError::io("remove the spare segment", &path))?;
+    }
     if let Some(newest) = log.segments.last().filter(|newest| !newest.fsync_disabled) {
         // After a failed fsync, these bytes may exist only in the page cache, marked clean.
         // Rewriting them makes the sync persist them.
@@ -150,25 +166,6 @@ pub(super) fn remove_newest(segments: &mut Vec<Segment>, keep: usize) -> Result<
         newest.remove()?;
         let dir = parent(newest.path());
         newest.file.disk.sync_dir(dir).map_err(LogError::io("sync the directory", dir))?;
-    }
-    Ok(())
-}
-
-/// Removes purged segments, oldest first, and spare files. Files found at startup are not recycled,
-/// because they may hold records with a sequence number that is no longer known.
-fn remove_purged_and_spares(
-    disk: &Arc<dyn Disk>,
-    dir: &Path,
-    segments: &[Segment],
-    spares: &[String],
-) -> Result<(), LogError> {
-    for segment in segments {
-        tracing::info!(segment = %segment.path().display(), "removing a purged segment");
-        segment.remove()?;
-    }
-    for name in spares {
-        let path = dir.join(name);
-        disk.remove_file(&path).map_err(LogError::io("remove the spare segment", &path))?;
     }
     Ok(())
 }
@@ -259,8 +256,8 @@ impl RecoveredLog {
                     let (header, _) = record::decode(body).map_err(corruption)?;
                     self.replay_record(&header, segment, offset).map_err(corruption)?;
                     self.synced_offset = record::synced_before(body, offset);
-                    has_truncation_past_recorded_len |= header.kind == StoredKind::Truncate
-                        && recorded_len.is_some_and(|len| len <= offset);
+                    has_truncation_past_recorded_len |=
+                        header.kind.is_none() && recorded_len.is_some_and(|len| len <= offset);
                 }
                 ReadStep::End => break None,
                 ReadStep::Invalid(detail) => break Some(detail),
@@ -328,7 +325,9 @@ fn truncate_segment(segment: &mut Segment, len: u64, recycled: bool) -> Result<(
     if !recycled {
         tracing::warn!(segment = %segment.path().display(), offset = len, bytes = excess, "truncating a torn tail");
     }
-    segment.truncate(len)?;
+    let truncated = segment.file.file.set_len(len);
+    truncated.map_err(LogError::io("truncate the torn tail of the segment", segment.path()))?;
+    segment.len = len;
     segment.file.sync().map_err(LogError::io("sync the segment", segment.path()))
 }
 
@@ -353,21 +352,6 @@ pub(super) fn is_proven_synced(
         plausible,
     )
     .map_err(LogError::io("read the segment", segment.path()))
-}
-
-/// Removes an empty newest segment whose name does not match the next index, which happens when the
-/// records before it were lost. It would receive the next record and break the order of names.
-fn drop_empty_newest(log: &mut RecoveredLog) -> Result<(), LogError> {
-    let next_index = log.last.map_or(LogIndex::FIRST, |(last, _)| last + 1);
-    let is_misplaced =
-        |newest: &Segment| newest.len == HEADER_BYTES as u64 && newest.first != next_index;
-    match log.segments.last() {
-        Some(newest) if is_misplaced(newest) => {
-            let keep = log.segments.len() - 1;
-            remove_newest(&mut log.segments, keep)
-        }
-        _ => Ok(()),
-    }
 }
 
 /// The oldest segment must be the first ever, or follow what was purged.
@@ -395,7 +379,7 @@ impl RecoveredLog {
         segment: &Segment,
         offset: u64,
     ) -> Result<(), &'static str> {
-        if header.kind == StoredKind::Truncate {
+        if header.kind.is_none() {
             self.has_unsynced_truncation |= segment.fsync_disabled;
             self.truncate(header.index);
             return Ok(());

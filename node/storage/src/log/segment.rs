@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Buf as _;
 use quoris_types::LogIndex;
 
 use super::error::LogError;
@@ -41,6 +42,10 @@ pub(crate) struct SegmentFile {
 }
 
 impl SegmentFile {
+    fn new(disk: &Arc<dyn Disk>, path: PathBuf, file: Box<dyn DiskFile>) -> Arc<Self> {
+        Arc::new(Self { disk: disk.clone(), path, file, is_name_durable: AtomicBool::new(false) })
+    }
+
     /// Makes everything written so far durable, and the file's name.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_data()?;
@@ -94,7 +99,7 @@ impl Segment {
         start_offset: u64,
         spare: Option<&Spare>,
     ) -> Result<Segment, LogError> {
-        let Header { first, sequence, fsync_disabled: relaxed, .. } = header;
+        let Header { first, sequence, fsync_disabled, .. } = header;
         let path = dir.join(segment_name(first, sequence));
         let mode = match spare {
             Some(spare) => {
@@ -111,15 +116,14 @@ impl Segment {
         }
         file.write_all_at(&header.encode(), 0)
             .map_err(LogError::io("write the header of the segment", &path))?;
-        let file =
-            SegmentFile { disk: disk.clone(), path, file, is_name_durable: AtomicBool::new(false) };
+        let file = SegmentFile::new(disk, path, file);
         Ok(Segment {
             first,
             sequence,
-            fsync_disabled: relaxed,
+            fsync_disabled,
             len: HEADER_BYTES as u64,
             start_offset,
-            file: Arc::new(file),
+            file,
         })
     }
 
@@ -133,16 +137,8 @@ impl Segment {
         let path = dir.join(segment_name(first, sequence));
         let file = disk.open(&path, mode).map_err(LogError::io("open the segment", &path))?;
         let len = file.len().map_err(LogError::io("measure the segment", &path))?;
-        let file =
-            SegmentFile { disk: disk.clone(), path, file, is_name_durable: AtomicBool::new(false) };
-        Ok(Segment {
-            first,
-            sequence,
-            fsync_disabled: false,
-            len,
-            start_offset: 0,
-            file: Arc::new(file),
-        })
+        let file = SegmentFile::new(disk, path, file);
+        Ok(Segment { first, sequence, fsync_disabled: false, len, start_offset: 0, file })
     }
 
     /// Reads and validates the header. The inner error describes a defect that a crash may
@@ -167,16 +163,6 @@ impl Segment {
             let matches_name = (header.first, header.sequence) == (self.first, self.sequence);
             if matches_name { Ok(header) } else { Err("its header is of another segment") }
         }))
-    }
-
-    /// Truncates the file to `len` bytes; durable after the next sync.
-    pub fn truncate(&mut self, len: u64) -> Result<(), LogError> {
-        self.file
-            .file
-            .set_len(len)
-            .map_err(LogError::io("truncate the torn tail of the segment", self.path()))?;
-        self.len = len;
-        Ok(())
     }
 
     /// Removes the file; durable after a sync of the directory.
@@ -221,16 +207,8 @@ impl Header {
     }
 
     fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, &'static str> {
-        let read_u32 = |offset: usize| {
-            u32::from_le_bytes(
-                bytes[offset..offset + 4].try_into().expect("the slice has four bytes"),
-            )
-        };
-        let read_u64 = |offset: usize| {
-            u64::from_le_bytes(
-                bytes[offset..offset + 8].try_into().expect("the slice has eight bytes"),
-            )
-        };
+        let read_u32 = |offset: usize| (&bytes[offset..]).get_u32_le();
+        let read_u64 = |offset: usize| (&bytes[offset..]).get_u64_le();
         if bytes[..8] != MAGIC {
             return Err("it does not begin like a segment");
         }

@@ -10,7 +10,7 @@ use quoris_types::LogIndex;
 use super::archive;
 use super::error::LogError;
 use super::purge_mark;
-use super::record::{self, Record, StoredKind};
+use super::record::{self, Record};
 use super::recover::is_proven_synced;
 use super::segment::{HEADER_BYTES, Header, LogFileName, Segment, parse_name};
 use crate::disk::{Disk, OpenMode};
@@ -198,12 +198,9 @@ fn read_segment(
     loop {
         let item = match reader.next().map_err(LogError::io("read the segment", segment.path()))? {
             ReadStep::Frame { offset, body } => match record::decode(body) {
-                Ok((header, _)) if header.kind == StoredKind::Truncate => {
-                    LogItem::Truncated { from: header.index }
-                }
-                Ok((header, payload)) => LogItem::Record(
-                    header.into_record(payload).expect("every record but a truncation is an entry"),
-                ),
+                Ok((header, payload)) => header
+                    .into_record(payload)
+                    .map_or(LogItem::Truncated { from: header.index }, LogItem::Record),
                 Err(detail) => return Ok((offset, StopReason::Invalid(detail))),
             },
             ReadStep::End => return Ok((end, StopReason::EndOfFile)),

@@ -25,13 +25,12 @@
 mod compact;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::compact::Compactor;
-use super::{Meta, MetaError, MetaPairs};
+use super::MetaError;
 use crate::disk::{Disk, DiskFile, OpenMode, parent, replace_file, rewrite_in_place};
 use crate::frame::{self, FramePosition, ReadStep, Reader};
 
@@ -52,8 +51,8 @@ pub enum Compaction {
     Thread,
 }
 
-/// An ordered map in one file.
-pub struct DiskMeta {
+/// A durable, ordered map from bytes to bytes.
+pub struct Meta {
     inner: Arc<Inner>,
     compactor: Compactor,
 }
@@ -92,37 +91,31 @@ struct Change {
     value: Vec<u8>,
 }
 
-impl fmt::Debug for DiskMeta {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DiskMeta").field("path", &self.inner.path).finish_non_exhaustive()
-    }
-}
-
-impl DiskMeta {
+impl Meta {
     /// Opens the file in the directory `dir`, creating both if needed, and truncates a torn tail.
     /// The contents are durable on return.
     ///
     /// # Errors
     /// [`MetaError::Corrupt`] or [`MetaError::Io`].
-    pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<DiskMeta, MetaError> {
-        DiskMeta::open_with_compaction(disk, dir, Compaction::Inline)
+    pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Meta, MetaError> {
+        Meta::open_with_compaction(disk, dir, Compaction::Inline)
     }
 
-    /// Like [`DiskMeta::open`], with a choice of where compaction runs.
+    /// Like [`Meta::open`], with a choice of where compaction runs.
     ///
     /// # Errors
-    /// As [`DiskMeta::open`].
+    /// As [`Meta::open`].
     pub fn open_with_compaction(
         disk: Arc<dyn Disk>,
         dir: &Path,
         compaction: Compaction,
-    ) -> Result<DiskMeta, MetaError> {
+    ) -> Result<Meta, MetaError> {
         let path = dir.join(FILE_NAME);
         let state =
             open_state(disk.as_ref(), &path).map_err(io_error("open the file", &path))??;
         let (state, syncing) = (Mutex::new(state), Mutex::default());
         let inner = Arc::new(Inner { disk, path, state, syncing });
-        Ok(DiskMeta { inner, compactor: Compactor::new(compaction) })
+        Ok(Meta { inner, compactor: Compactor::new(compaction) })
     }
 
     fn append(&self, op: u8, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
@@ -145,6 +138,90 @@ impl DiskMeta {
         }
         Ok(())
     }
+
+    pub fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.inner.state().pairs.get(key).cloned()
+    }
+
+    /// Sets the value of `key`, durable on return.
+    ///
+    /// # Errors
+    /// As [`Meta::put`].
+    pub fn put_durable(&self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
+        self.put(key, value)?;
+        self.flush()
+    }
+
+    /// Sets the value of `key`; durable after the next flush.
+    ///
+    /// # Errors
+    /// [`MetaError::Io`], or [`MetaError::Failed`] after an earlier write or sync has failed.
+    pub fn put(&self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
+        self.append(PUT, key, value)
+    }
+
+    /// Removes `key`, if it exists; durable after the next flush.
+    ///
+    /// # Errors
+    /// As [`Meta::put`].
+    pub fn delete(&self, key: &[u8]) -> Result<(), MetaError> {
+        if !self.inner.state().pairs.contains_key(key) {
+            return Ok(());
+        }
+        self.append(DELETE, key, &[])
+    }
+
+    /// The pairs whose key starts with `prefix`, in ascending order of the key.
+    pub fn scan(&self, prefix: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let state = self.inner.state();
+        let from = state.pairs.range(prefix.to_vec()..);
+        let matching = from.take_while(|(key, _)| key.starts_with(prefix));
+        matching.map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
+    /// Makes all earlier changes durable.
+    ///
+    /// # Errors
+    /// As [`Meta::put`].
+    pub fn flush(&self) -> Result<(), MetaError> {
+        let _syncing = self.inner.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.inner.checked_state()?;
+        let change_count = state.change_count;
+        if state.synced_count == change_count {
+            return Ok(());
+        }
+        let file = Arc::clone(&state.file);
+        drop(state);
+        let synced = file.sync_data();
+        let mut state = self.inner.state();
+        self.inner.record_failure(&mut state, "sync the file", synced)?;
+        state.synced_count = change_count;
+        Ok(())
+    }
+
+    /// After a failed write, replaces the file with the contents in memory, so that changes succeed
+    /// again. Does nothing if no write has failed.
+    ///
+    /// # Errors
+    /// [`MetaError::Io`] or [`MetaError::Failed`]. The call can be repeated.
+    pub fn resume(&self) -> Result<(), MetaError> {
+        let Inner { disk, path, syncing, .. } = &*self.inner;
+        let _syncing = syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.inner.state();
+        let Some((kind, detail)) = state.failure.clone() else { return Ok(()) };
+        // A compaction that has not noticed the failure yet uses the same temporary file.
+        if state.compaction_backlog.is_some() {
+            return Err(MetaError::Failed { path: path.clone(), kind, detail });
+        }
+        let bytes = encode_pairs(&state.pairs);
+        debug_assert_eq!(bytes.len() as u64, state.live_bytes);
+        let file = replace_file(&**disk, path, &bytes)
+            .and_then(|()| disk.open(path, OpenMode::ReadWrite))
+            .map_err(io_error("rewrite the file", path))?;
+        (state.file, state.len) = (Arc::from(file), bytes.len() as u64);
+        (state.synced_count, state.failure) = (state.change_count, None);
+        Ok(())
+    }
 }
 
 impl Inner {
@@ -164,22 +241,6 @@ impl Inner {
         }
     }
 
-    fn flush(&self) -> Result<(), MetaError> {
-        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
-        let state = self.checked_state()?;
-        let change_count = state.change_count;
-        if state.synced_count == change_count {
-            return Ok(());
-        }
-        let file = Arc::clone(&state.file);
-        drop(state);
-        let synced = file.sync_data();
-        let mut state = self.state();
-        self.record_failure(&mut state, "sync the file", synced)?;
-        state.synced_count = change_count;
-        Ok(())
-    }
-
     fn record_failure<T>(
         &self,
         state: &mut State,
@@ -190,53 +251,6 @@ impl Inner {
             state.failure = Some((error.kind(), format!("cannot {action}: {error}")));
         }
         result.map_err(io_error(action, &self.path))
-    }
-}
-
-impl Meta for DiskMeta {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, MetaError> {
-        Ok(self.inner.state().pairs.get(key).cloned())
-    }
-
-    fn put(&self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
-        self.append(PUT, key, value)
-    }
-
-    fn delete(&self, key: &[u8]) -> Result<(), MetaError> {
-        if !self.inner.state().pairs.contains_key(key) {
-            return Ok(());
-        }
-        self.append(DELETE, key, &[])
-    }
-
-    fn scan(&self, prefix: &[u8]) -> Result<MetaPairs, MetaError> {
-        let state = self.inner.state();
-        let from = state.pairs.range(prefix.to_vec()..);
-        let matching = from.take_while(|(key, _)| key.starts_with(prefix));
-        Ok(matching.map(|(key, value)| (key.clone(), value.clone())).collect())
-    }
-
-    fn flush(&self) -> Result<(), MetaError> {
-        self.inner.flush()
-    }
-
-    fn resume(&self) -> Result<(), MetaError> {
-        let Inner { disk, path, syncing, .. } = &*self.inner;
-        let _syncing = syncing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut state = self.inner.state();
-        let Some((kind, detail)) = state.failure.clone() else { return Ok(()) };
-        // A compaction that has not noticed the failure yet uses the same temporary file.
-        if state.compaction_backlog.is_some() {
-            return Err(MetaError::Failed { path: path.clone(), kind, detail });
-        }
-        let bytes = encode_pairs(&state.pairs);
-        debug_assert_eq!(bytes.len() as u64, state.live_bytes);
-        let file = replace_file(&**disk, path, &bytes)
-            .and_then(|()| disk.open(path, OpenMode::ReadWrite))
-            .map_err(io_error("rewrite the file", path))?;
-        (state.file, state.len) = (Arc::from(file), bytes.len() as u64);
-        (state.synced_count, state.failure) = (state.change_count, None);
-        Ok(())
     }
 }
 
@@ -291,29 +305,20 @@ fn replay(state: &mut State, path: &Path) -> io::Result<Result<(), MetaError>> {
     if magic != MAGIC {
         return corrupt("its header is of another format".to_owned());
     }
-    let mut changes = Vec::new();
-    let mut reader = Reader::new(state.file.as_ref(), FILE_NUMBER, MAGIC.len() as u64, state.len);
+    let file = Arc::clone(&state.file);
+    let mut reader = Reader::new(&*file, FILE_NUMBER, MAGIC.len() as u64, state.len);
     loop {
         match reader.next()? {
             ReadStep::Frame { offset, body } => match decode(body) {
-                Some((op, key, value)) => changes.push((op, key.to_vec(), value.to_vec())),
+                Some((op, key, value)) => state.apply(op, key, value),
                 None => return corrupt(format!("the record at byte {offset} is invalid")),
             },
             ReadStep::End => break,
             ReadStep::Invalid(detail) => {
-                let invalid_offset = reader.offset();
+                let offset = reader.offset();
                 let plausible = |_, body: &[u8]| decode(body).is_some();
-                let file = state.file.as_ref();
-                if frame::has_valid_frame(
-                    file,
-                    FILE_NUMBER,
-                    invalid_offset + 1,
-                    state.len,
-                    plausible,
-                )? {
-                    return corrupt(format!(
-                        "the record at byte {invalid_offset} is damaged: {detail}"
-                    ));
+                if frame::has_valid_frame(&*file, FILE_NUMBER, offset + 1, state.len, plausible)? {
+                    return corrupt(format!("the record at byte {offset} is damaged: {detail}"));
                 }
                 break;
             }
@@ -324,9 +329,6 @@ fn replay(state: &mut State, path: &Path) -> io::Result<Result<(), MetaError>> {
         tracing::warn!(offset = valid_len, "truncating a torn tail of the metadata file");
         state.file.set_len(valid_len)?;
         state.len = valid_len;
-    }
-    for (op, key, value) in changes {
-        state.apply(op, &key, &value);
     }
     Ok(Ok(()))
 }
@@ -358,6 +360,6 @@ fn decode(body: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     is_valid.then_some((fixed[0], key, value))
 }
 
-fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> MetaError {
+pub(super) fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> MetaError {
     move |source| MetaError::Io { action, path: path.to_owned(), source }
 }

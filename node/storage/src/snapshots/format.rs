@@ -1,11 +1,12 @@
 //! Encodes and decodes the snapshot header. The parent module documents the layout.
 
-use std::io;
+use std::path::Path;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use quoris_types::{LogIndex, Term};
 
-use super::SnapshotMeta;
+use super::{SnapshotError, SnapshotFile, SnapshotMeta, corrupt, io_error};
 use crate::disk::DiskFile;
 
 /// The checksum at the end.
@@ -37,39 +38,35 @@ pub(super) fn encode_header(meta: &SnapshotMeta) -> Vec<u8> {
     header
 }
 
-/// The result of [`read_header`].
-pub(super) struct Layout {
-    pub meta: SnapshotMeta,
-    pub state_offset: u64,
-    /// Length of the whole file.
-    pub len: u64,
-}
-
-/// Reads the header of a file. The inner error describes the defect.
-pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<Result<Layout, &'static str>> {
-    let len = file.len()?;
+/// Reads the header of the open file at `path`.
+pub(super) fn read_header(
+    file: Arc<dyn DiskFile>,
+    path: &Path,
+) -> Result<SnapshotFile, SnapshotError> {
+    let read_error = |error| io_error("read the snapshot", path)(error);
+    let len = file.len().map_err(read_error)?;
     let mut start = [0; HEADER_PREFIX.len() + 4];
     let field_offset = start.len() as u64;
     if len < field_offset + CHECKSUM_BYTES {
-        return Ok(Err("it is too short"));
+        return Err(corrupt(path, "it is too short"));
     }
-    file.read_exact_at(&mut start, 0)?;
-    let (prefix, field_len) = start.split_at(HEADER_PREFIX.len());
+    file.read_exact_at(&mut start, 0).map_err(read_error)?;
+    let (prefix, mut field_len) = start.split_at(HEADER_PREFIX.len());
     if prefix != HEADER_PREFIX {
-        return Ok(Err("it does not begin like a snapshot of this program"));
+        return Err(corrupt(path, "it does not begin like a snapshot of this program"));
     }
-    let field_len =
-        u32::from_be_bytes(field_len.try_into().expect("the slice has four bytes")) as usize;
+    let field_len = field_len.get_u32() as usize;
     if field_len > FIELD_BYTES_MAX || field_offset + field_len as u64 + CHECKSUM_BYTES > len {
-        return Ok(Err("its lengths do not add up"));
+        return Err(corrupt(path, "its lengths do not add up"));
     }
     let mut field = vec![0; field_len];
-    file.read_exact_at(&mut field, field_offset)?;
+    file.read_exact_at(&mut field, field_offset).map_err(read_error)?;
     if field.get(..4) != Some(&VERSION.to_le_bytes()) {
-        return Ok(Err("its format belongs to another version of this program"));
+        return Err(corrupt(path, "its format belongs to another version of this program"));
     }
-    let meta = decode_meta(&field).ok_or("its header is invalid");
-    Ok(meta.map(|meta| Layout { meta, state_offset: field_offset + field_len as u64, len }))
+    let meta = decode_meta(&field).ok_or_else(|| corrupt(path, "its header is invalid"))?;
+    let state_offset = field_offset + field_len as u64;
+    Ok(SnapshotFile { meta, path: path.to_owned(), file, state_offset, len })
 }
 
 /// Decodes the value of the auxiliary field, starting at the version.
@@ -79,16 +76,8 @@ fn decode_meta(field: &[u8]) -> Option<SnapshotMeta> {
     let (membership, rest) = split_length_prefixed(rest)?;
     let group = String::from_utf8(group.to_vec()).ok()?;
     let membership = Bytes::copy_from_slice(membership);
-    let u64_at = |offset: usize| {
-        u64::from_le_bytes(fixed[offset..offset + 8].try_into().expect("the slice has eight bytes"))
-    };
-    let (index, term) = (u64_at(4), u64_at(12));
-    rest.is_empty().then_some(SnapshotMeta {
-        group,
-        index: LogIndex(index),
-        term: Term(term),
-        membership,
-    })
+    let (index, term) = (LogIndex((&fixed[4..]).get_u64_le()), Term((&fixed[12..]).get_u64_le()));
+    rest.is_empty().then_some(SnapshotMeta { group, index, term, membership })
 }
 
 fn split_length_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {

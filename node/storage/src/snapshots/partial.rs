@@ -23,18 +23,23 @@ pub struct PartialSnapshot {
     tail: Vec<u8>,
 }
 
-impl PartialSnapshot {
-    pub(super) fn begin(
-        snapshots: Snapshots,
-        transfer_id: u64,
-    ) -> Result<PartialSnapshot, SnapshotError> {
+impl Snapshots {
+    /// Starts receiving a snapshot from a peer. A leftover file with the same `transfer_id` is
+    /// discarded.
+    ///
+    /// # Errors
+    /// [`SnapshotError::Io`].
+    pub fn begin_receive(&self, transfer_id: u64) -> Result<PartialSnapshot, SnapshotError> {
+        let snapshots = self.clone();
         let path = snapshots.dir.join(format!("{transfer_id:016x}.partial"));
         let file = snapshots.disk.open(&path, OpenMode::Truncate);
         let file = file.map_err(io_error("create the file", &path))?;
         let (digest, tail) = (CRC64.digest(), Vec::new());
         Ok(PartialSnapshot { snapshots, path, file, received: 0, digest, tail })
     }
+}
 
+impl PartialSnapshot {
     /// Bytes received so far, which is the offset of the next chunk.
     pub fn received(&self) -> u64 {
         self.received

@@ -25,11 +25,17 @@ pub struct SnapshotWriter {
     digest: Crc64Digest,
 }
 
-impl SnapshotWriter {
-    pub(super) fn begin(
-        snapshots: Snapshots,
-        meta: &SnapshotMeta,
-    ) -> Result<SnapshotWriter, SnapshotError> {
+impl Snapshots {
+    /// Starts writing a snapshot. A leftover file for the same position is replaced.
+    ///
+    /// # Errors
+    /// [`SnapshotError::Io`].
+    ///
+    /// # Panics
+    /// Panics if `meta` names a different group.
+    pub fn begin_write(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter, SnapshotError> {
+        assert_eq!(meta.group, self.group, "the snapshot must belong to this group");
+        let snapshots = self.clone();
         let path = snapshots.dir.join(super::file_name(meta)).with_extension("tmp");
         let file = snapshots.disk.open(&path, OpenMode::Truncate);
         let file = file.map_err(io_error("create the snapshot", &path))?;
@@ -37,7 +43,9 @@ impl SnapshotWriter {
         writer.write(&format::encode_header(meta))?;
         Ok(writer)
     }
+}
 
+impl SnapshotWriter {
     /// Appends a chunk of the state.
     ///
     /// # Errors

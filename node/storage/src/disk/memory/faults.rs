@@ -18,21 +18,8 @@ pub(super) struct Faults {
     pub injected_count: u64,
 }
 
-/// A fault and the number of times that it will still occur.
-#[derive(Debug, Default)]
-pub(super) struct Countdown(Option<(Fault, u32)>);
-
-impl Countdown {
-    pub fn set(&mut self, fault: Fault, count: u32) {
-        self.0 = (count > 0).then_some((fault, count));
-    }
-
-    fn next(&mut self) -> Option<Fault> {
-        let (fault, count) = self.0?;
-        self.0 = (count > 1).then_some((fault, count - 1));
-        Some(fault)
-    }
-}
+/// The faults that will still occur.
+type Countdown = Option<std::iter::RepeatN<Fault>>;
 
 impl Faults {
     pub fn clear(&mut self) {
@@ -42,19 +29,19 @@ impl Faults {
     /// Returns the error, if any, for a write that extends its file by `growth` bytes.
     pub fn write_error(&mut self, growth: u64) -> Option<io::Error> {
         let no_space = (self.is_full && growth > 0).then_some(Fault::NoSpace);
-        let fault = self.writes.next().or(no_space);
+        let fault = self.writes.as_mut().and_then(Iterator::next).or(no_space);
         self.inject(fault)
     }
 
     pub fn sync_error(&mut self) -> Option<io::Error> {
-        let fault = self.syncs.next();
+        let fault = self.syncs.as_mut().and_then(Iterator::next);
         self.inject(fault)
     }
 
     /// Returns the error, if any, for a directory operation. `is_new` means that it needs space.
     pub fn check_directory_op(&mut self, is_new: bool) -> io::Result<()> {
         let no_space = (self.is_full && is_new).then_some(Fault::NoSpace);
-        let fault = self.directory_ops.next().or(no_space);
+        let fault = self.directory_ops.as_mut().and_then(Iterator::next).or(no_space);
         self.inject(fault).map_or(Ok(()), Err)
     }
 

@@ -41,7 +41,7 @@ enum NameChange {
 
 /// A file's visible and durable contents, and the unsynced changes.
 #[derive(Debug, Default)]
-pub(super) struct Inode {
+struct Inode {
     visible: Vec<u8>,
     durable: Vec<u8>,
     queue: Vec<ByteChange>,
@@ -54,20 +54,7 @@ enum ByteChange {
     SetLen(u64),
 }
 
-impl Inode {
-    pub fn content(&self) -> &[u8] {
-        &self.visible
-    }
-}
-
 impl State {
-    pub fn check_generation(&self, generation: u64) -> io::Result<()> {
-        if self.generation == generation {
-            return Ok(());
-        }
-        Err(io::Error::new(io::ErrorKind::BrokenPipe, "opened before the simulated disk crashed"))
-    }
-
     fn count_change(&mut self) -> io::Result<()> {
         match &mut self.changes_left {
             Some(0) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the simulated power is out")),
@@ -164,8 +151,8 @@ impl State {
         Ok(())
     }
 
-    pub fn inode(&self, inode: u64) -> &Inode {
-        self.inodes.get(&inode).expect("an inode outlives all valid handles")
+    pub fn content(&self, inode: u64) -> &[u8] {
+        &self.inodes.get(&inode).expect("an inode outlives all valid handles").visible
     }
 
     fn inode_mut(&mut self, inode: u64) -> &mut Inode {
@@ -174,7 +161,7 @@ impl State {
 
     pub fn write(&mut self, inode: u64, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.count_change()?;
-        let end = self.inode(inode).visible.len() as u64;
+        let end = self.content(inode).len() as u64;
         let fault = self.faults.write_error((offset + bytes.len() as u64).saturating_sub(end));
         let written = if fault.is_some() { &bytes[..bytes.len() / 2] } else { bytes };
         self.inode_mut(inode).change(ByteChange::Write(offset, written.to_vec()));
