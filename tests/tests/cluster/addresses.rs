@@ -12,6 +12,8 @@ use quoris_tests::ports::free_port;
 use quoris_tests::seeds;
 use quoris_tests::wait;
 
+use super::call_leader;
+
 const TIMEOUT_ARGS: [&str; 2] = ["--cluster-node-timeout", "1000"];
 
 /// Where a node listens, and what it announces.
@@ -121,11 +123,10 @@ fn two_of_three_nodes_restart_with_new_announced_addresses() {
     let mut shard = Shard::start(true);
     // The node that keeps its address misses a write, so one of the moved nodes must lead and find
     // the other.
-    let stationary = (shard.cluster.leaders()[0] + 1) % 3;
+    let stationary = (shard.cluster.leader_of("key") + 1) % 3;
     shard.cluster.nodes[stationary].kill();
-    let leader = shard.cluster.nodes[shard.cluster.leader_of("key")].address();
-    assert_eq!(query_text(leader, "ACL SETUSER newer"), "OK");
-    assert_eq!(query_text(leader, "SET key newer"), "OK");
+    assert_eq!(call_leader(&shard.cluster, "key", "ACL SETUSER newer"), "OK");
+    assert_eq!(call_leader(&shard.cluster, "key", "SET key newer"), "OK");
     let moves = [1, 2].map(|step| {
         let index = (stationary + step) % 3;
         (index, Location { host: 10 + step as u8, ..shard.locations[index] })

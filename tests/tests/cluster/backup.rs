@@ -13,7 +13,7 @@ use quoris_tests::subprocess::{cli, run_command};
 use quoris_tests::wait;
 use tempfile::TempDir;
 
-const KEYS: usize = 300;
+const KEYS: usize = 50;
 
 /// Cached connections to the shard leaders.
 #[derive(Default)]

@@ -8,7 +8,7 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
-use super::start_cluster;
+use super::start_shard;
 
 const ROUNDS: usize = 3;
 
@@ -56,7 +56,7 @@ fn leader_address(cluster: &Cluster, key: &str) -> SocketAddr {
 
 #[test]
 fn blocked_clients_are_released_on_leadership_transfer() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_shard();
     let key = "waiting:moves";
     let address = leader_address(cluster, key);
     query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM")).expect("XGROUP CREATE replies");
@@ -81,7 +81,7 @@ fn blocked_clients_are_released_on_leadership_transfer() {
 
 #[test]
 fn stream_entry_is_delivered_once_across_leader_crashes() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_shard();
     let key = "waiting:dies";
     let address = leader_address(cluster, key);
     query(address, &format!("XGROUP CREATE {key} g $ MKSTREAM")).expect("XGROUP CREATE replies");

@@ -66,21 +66,29 @@ fn key_exchange_uses_x25519() {
     assert_eq!(accepted.client_hello().named_groups(), Some(&[NamedGroup::X25519][..]));
 }
 
+/// Closes every connection to `peer` until `duration` after `started`, and checks their number.
+fn assert_backs_off(
+    peer: &TcpListener,
+    traffic_classes: u128,
+    started: Instant,
+    duration: Duration,
+) {
+    let mut attempts = 0;
+    while started.elapsed() < duration {
+        accept(peer);
+        attempts += 1;
+    }
+    // Each class has six short delays and then at least 500 ms between attempts.
+    let limit = traffic_classes * (7 + started.elapsed().as_millis() / 500);
+    assert!(attempts <= limit, "{attempts} attempts in {:?}", started.elapsed());
+}
+
 #[test]
 fn reconnects_back_off_when_a_peer_closes_every_connection() {
     let node = Node::start(&[]);
-    let peer = fake_peer(&node, 1);
-    for _ in 0..16 {
-        accept(&peer);
-    }
-    // Drains the backlog, so that the connections counted below are all new.
     let started = Instant::now();
-    while peer.accept().is_ok() {}
-    for _ in 0..12 {
-        accept(&peer);
-    }
-    // Two connections (pings and pub/sub), each with at least 500 ms between attempts by now.
-    assert!(started.elapsed() >= Duration::from_millis(2400), "{:?}", started.elapsed());
+    // The node connects for pings and for pub/sub.
+    assert_backs_off(&fake_peer(&node, 1), 2, started, Duration::from_secs(10));
 }
 
 /// Heartbeats and log replication retry far more often than pings do.
@@ -94,14 +102,7 @@ fn a_leader_backs_off_when_its_follower_closes_every_connection() {
     let started = Instant::now();
     let peer = TcpListener::bind(bus_address(&cluster.nodes[follower])).expect("the port is free");
     peer.set_nonblocking(true).expect("failed to set the blocking mode");
-    let mut attempts = 0;
-    while started.elapsed() < Duration::from_secs(5) {
-        accept(&peer);
-        attempts += 1;
-    }
-    // Five traffic classes, each with six short delays and then at least 500 ms between attempts.
-    let limit = 5 * (7 + started.elapsed().as_millis() / 500);
-    assert!(attempts <= limit, "{attempts} attempts in {:?}", started.elapsed());
+    assert_backs_off(&peer, 5, started, Duration::from_secs(5));
 }
 
 #[test]

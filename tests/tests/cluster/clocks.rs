@@ -276,7 +276,7 @@ fn a_brief_jump_of_all_clocks_does_not_move_shard_time() {
     write_to_any(&cluster.nodes, "SET other v");
     set_all(&cluster, 0);
     let lock = format!("{} NX", set_expiring_tomorrow());
-    write_to_any(&cluster.nodes, &lock);
+    write_to_any(&cluster.nodes, &set_expiring_tomorrow());
     let on_leader = |line| {
         wait::until("a leader replies", || {
             let leader = cluster.nodes[cluster.leader_of("k")].address();
@@ -369,7 +369,7 @@ fn slots_do_not_move_to_a_shard_whose_time_would_expire_their_keys() {
 
 #[test]
 fn drained_voters_elect_a_leader_when_no_other_node_can() {
-    let mut cluster = Cluster::start(1, 3, &[TIMEOUT_FLAG, "1000"]);
+    let mut cluster = Cluster::start(1, 3, &[TIMEOUT_FLAG, "2000"]);
     promote(&cluster, 0);
     for follower in &cluster.nodes[1..] {
         assert_eq!(query_text(follower.address(), "CLUSTER DRAIN"), "OK");

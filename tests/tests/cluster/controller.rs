@@ -8,6 +8,7 @@ use quoris_tests::node::Node;
 use quoris_tests::subprocess::{ProcessOutput, cli};
 use quoris_tests::wait;
 
+use super::NODE_TIMEOUT;
 use super::writer::Writer;
 
 /// Runs one reconciliation with `nodes` as the desired membership.
@@ -27,10 +28,9 @@ fn reconcile(shards: usize, nodes: Vec<Node>) -> Cluster {
 
 #[test]
 fn controller_reconciles_membership() {
-    let arguments = ["--cluster-node-timeout", "1000"];
-    let start = || Node::start(&arguments);
+    let start = || Node::start(&NODE_TIMEOUT);
     let mut cluster = reconcile(1, vec![start(), start(), start()]);
-    let writer = Writer::start(&cluster, "operated");
+    let writer = Writer::start_paced(&cluster, "operated");
 
     // One node restarts with an empty data directory.
     let lost = &mut cluster.nodes[2];
@@ -51,7 +51,7 @@ fn controller_reconciles_membership() {
     writer.finish().assert_present(&cluster);
 
     // Remove the first three nodes.
-    let writer = Writer::start(&cluster, "moved");
+    let writer = Writer::start_paced(&cluster, "moved");
     let mut nodes = cluster.nodes;
     let remaining = nodes.split_off(3);
     let cluster = reconcile(1, remaining);

@@ -1,6 +1,6 @@
 //! Durability under `kill -9` of leaders, followers and whole clusters.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
@@ -8,8 +8,8 @@ use quoris_tests::{seeds, wait};
 use redis::{Commands as _, RedisResult};
 
 use super::snapshot::short_log_cluster;
-use super::start_cluster;
 use super::writer::{Writer, connect};
+use super::{NODE_TIMEOUT, start_cluster};
 
 /// The number of crash rounds between two verifications.
 const ROUNDS_PER_CHECK: u64 = 10;
@@ -62,7 +62,8 @@ fn writes_survive_crash_of_all_nodes() {
 /// A crash of the interpreter ends its process in the middle of a script, as this one does.
 #[test]
 fn crash_during_a_script_affects_only_the_leader_and_does_not_recur() {
-    let cluster = &mut Cluster::start(1, 3, &["--busy-reply-threshold", "10"]);
+    let cluster =
+        &mut Cluster::start(1, 3, &[NODE_TIMEOUT, ["--busy-reply-threshold", "10"]].concat());
     let crashed = cluster.leader_of("key");
     let address = cluster.nodes[crashed].address();
     let mut connection = RespConnection::connect(address).expect("failed to connect");
@@ -98,19 +99,20 @@ fn shard_without_quorum_acknowledges_nothing() {
 
 /// Kills one, two or all nodes at random moments while snapshots are constantly written, sent and
 /// loaded. `CRASH_ROUNDS=300` sets the number of rounds, and `CRASH_APPENDFSYNC=no` disables fsync.
+/// `FROM` sets the seed.
 #[test]
 fn writes_survive_random_crashes() {
     let rounds = seeds::count("CRASH_ROUNDS", 3);
-    let now =
-        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("the clock is after 1970");
-    let mut rng = Xorshift(now.as_nanos() as u64 | 1);
-    println!("seed {}", rng.0);
+    let seed = seeds::range(1, 1).start;
+    println!("seed {seed}");
+    let mut rng = fastrand::Rng::with_seed(seed);
     let cluster = &mut short_log_cluster();
     let (started, mut acknowledged) = (Instant::now(), 0);
     for first in (0..rounds).step_by(ROUNDS_PER_CHECK as usize) {
         let writer = Writer::start(cluster, &format!("from round {first} on"));
         let last = rounds.min(first + ROUNDS_PER_CHECK);
-        (first..last).for_each(|_| crash_random_nodes(cluster, &mut rng));
+        (first..last)
+            .for_each(|round| crash_random_nodes(cluster, 1 + round as usize % 3, &mut rng));
         let written = writer.finish();
         written.assert_present(cluster);
         acknowledged += written.count();
@@ -119,28 +121,16 @@ fn writes_survive_random_crashes() {
     }
 }
 
-/// An xorshift random number generator.
-struct Xorshift(u64);
-
-impl Xorshift {
-    fn random_below(&mut self, limit: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 11) as usize % limit
-    }
-}
-
-/// Kills one, two or three nodes at a random moment and restarts them.
-fn crash_random_nodes(cluster: &mut Cluster, rng: &mut Xorshift) {
-    grow_log(cluster, rng.random_below(120));
-    std::thread::sleep(Duration::from_millis(rng.random_below(30) as u64));
-    let (first, count) = (rng.random_below(3), 1 + rng.random_below(3));
+/// Kills `count` nodes at a random moment and restarts them.
+fn crash_random_nodes(cluster: &mut Cluster, count: usize, rng: &mut fastrand::Rng) {
+    grow_log(cluster, rng.usize(..120));
+    std::thread::sleep(Duration::from_millis(rng.u64(..30)));
+    let first = rng.usize(..3);
     let killed = (first..first + count).map(|index| index % 3);
     killed.clone().for_each(|index| cluster.nodes[index].kill());
     if count == 1 {
         // The log may advance so far that the killed node needs a snapshot.
-        grow_log(cluster, rng.random_below(240));
+        grow_log(cluster, rng.usize(..240));
     }
     killed.for_each(|index| cluster.nodes[index].restart());
     cluster.wait_until_healthy();

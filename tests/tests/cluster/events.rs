@@ -7,6 +7,8 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::subprocess::cli;
 use quoris_tests::{binaries, wait};
 
+use super::start_shard;
+
 /// Returns the output of `log events` for node `index`.
 fn event_history(cluster: &Cluster, index: usize) -> String {
     cli(&["log", "events", &cluster.nodes[index].address().to_string()]).success()
@@ -14,7 +16,7 @@ fn event_history(cluster: &Cluster, index: usize) -> String {
 
 #[test]
 fn failover_is_reported_once() {
-    let mut cluster = Cluster::start(1, 3, &[]);
+    let mut cluster = start_shard();
     let killed = cluster.leaders()[0];
     let killed_address = cluster.nodes[killed].address().to_string();
     let observer = (killed + 1) % 3;
@@ -27,15 +29,15 @@ fn failover_is_reported_once() {
 
     cluster.nodes[killed].kill();
     let unreachable_text = format!("{killed_address} is unreachable");
+    let new_leader = cluster.nodes[cluster.leader_of("key")].address();
+    let elected_text = format!("{new_leader} was elected leader of shard ");
+    let expected = [&unreachable_text, &elected_text, "ms without a leader"];
     let history = wait::until("the failure is reported", || {
         let history = event_history(&cluster, observer);
-        (history.contains(&unreachable_text) && history.contains("ms without a leader"))
-            .then_some(history)
+        expected.iter().all(|part| history.contains(part)).then_some(history)
     });
     assert_eq!(history.matches(&unreachable_text).count(), 1, "{history}");
     assert_eq!(history.matches("cluster created (nodes: 3, shards: 1)").count(), 1, "{history}");
-    let new_leader = cluster.nodes[cluster.leaders()[0]].address();
-    assert!(history.contains(&format!("{new_leader} was elected leader of shard ")), "{history}");
     let times: Vec<_> = history.lines().filter_map(|line| line.split(' ').next()).collect();
     assert!(times.is_sorted(), "{history}");
 

@@ -11,8 +11,8 @@ use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
-use super::start_cluster;
 use super::writer::Writer;
+use super::{start_cluster, start_shard};
 
 #[test]
 fn manual_failover_under_write_load() {
@@ -92,13 +92,16 @@ fn graceful_leader_shutdown_causes_no_client_errors() {
 /// having been redirected once does not mean that it will not return.
 #[test]
 fn stopping_leader_waits_for_a_client_that_stays_active_after_a_redirect() {
-    let mut cluster = Cluster::start(1, 3, &[]);
+    let mut cluster = start_shard();
     let leader = cluster.leader_of("key");
     let mut client = RespConnection::connect(cluster.nodes[leader].address()).expect("connects");
+    let first_request_at = Instant::now();
+    // The node waits only for clients that were active when the signal arrived.
+    client.call(&["GET", "key"]).expect("the server replies");
     let signaled_at = Instant::now();
     thread::scope(|scope| {
         scope.spawn(|| cluster.nodes[leader].terminate().expect("failed to send SIGTERM"));
-        let (mut redirects, mut last_request_at) = (0, signaled_at);
+        let (mut redirects, mut last_request_at) = (0, first_request_at);
         while redirects < 10 {
             let sent_at = Instant::now();
             // On a slow machine the node can time out first.
@@ -120,7 +123,7 @@ fn stopping_leader_waits_for_a_client_that_stays_active_after_a_redirect() {
 
 #[test]
 fn failover_to_current_leader_is_rejected() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_shard();
     let leader = cluster.nodes[cluster.leader_of("foo")].address();
     let reply = query(leader, "CLUSTER FAILOVER").expect("the server replies");
     assert_eq!(text(&reply), "ERR You should send CLUSTER FAILOVER to a replica");

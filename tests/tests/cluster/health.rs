@@ -265,7 +265,7 @@ fn a_leader_that_rejects_writes_is_not_healthy() {
 
 #[test]
 fn a_node_that_is_busy_with_a_script_is_neither_ready_nor_healthy() {
-    let start = |_| start_with_admin(&["--busy-reply-threshold", "1"]);
+    let start = |_| start_with_admin(&["--busy-reply-threshold", "1", "--script-time-limit", "0"]);
     let (nodes, admin_ports): (Vec<Node>, Vec<u16>) = (0..2).map(start).unzip();
     let cluster = Cluster::bootstrap(2, nodes);
     let (other, busy) = (&cluster.nodes[0], &cluster.nodes[1]);

@@ -12,7 +12,7 @@ use quoris_tests::proxy::Proxy;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
-use super::writer::{Writer, connect_to};
+use super::writer::{PAUSE, Writer, connect_to};
 
 const HOSTS: usize = 3;
 const SHARDS: usize = 4;
@@ -97,7 +97,7 @@ fn cluster_survives_host_crash() {
     let leaders: BTreeSet<&String> = shards.iter().map(|shard| &shard[0]).collect();
     assert_eq!(leaders.len(), HOSTS, "leaders are not spread: {shards:?}");
 
-    let writer = Writer::start_at(addresses.clone(), "a host dies");
+    let writer = Writer::start_at(addresses.clone(), "a host dies", PAUSE);
     hosts[1].kill();
     writer.wait_for_rounds(2);
     hosts[1].restart();

@@ -20,6 +20,9 @@ use quoris_tests::{binaries, wait};
 /// The number of counters that the writer increments.
 const COUNTERS: usize = 50;
 
+/// By default, Redis waits five seconds before a full resync.
+const NO_SYNC_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
+
 /// Continuously increments counters and runs multi-key writes on keys prefixed with `tag`. Signals
 /// after each round. When the server rejects writes at cutover, the thread returns the last
 /// acknowledged value of each counter.
@@ -57,6 +60,7 @@ fn start_writer(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<
                 let _ = conn.call(args).expect("the server replies");
             }
             let _ = round_tx.send(());
+            std::thread::sleep(std::time::Duration::from_millis(5));
         }
         counters
     });
@@ -143,7 +147,7 @@ fn assert_live_import(redis: &Redis) {
 
 #[test]
 fn cutover_fails_if_the_source_stays_writable() {
-    let redis = Redis::start(&[]);
+    let redis = Redis::start(&NO_SYNC_DELAY);
     for line in ["SET k v", "ACL SETUSER default -config|set"] {
         query(redis.address(), line).expect("the server replies");
     }
@@ -156,7 +160,7 @@ fn cutover_fails_if_the_source_stays_writable() {
 
 #[test]
 fn import_filters_and_renames_keys() {
-    let redis = Redis::start(&[]);
+    let redis = Redis::start(&NO_SYNC_DELAY);
     let server = redis.address();
     let mut redis_conn = RespConnection::connect(server).expect("failed to connect");
     for args in [
@@ -203,7 +207,7 @@ fn import_filters_and_renames_keys() {
 /// `export` copies the cluster to a Redis server and then streams its changes.
 #[test]
 fn export_keeps_redis_in_sync_for_rollback() {
-    let cluster = Cluster::start(2, 1, &["--databases", "16"]);
+    let cluster = Cluster::start(2, 1, &["--databases", "16", "--appendfsync", "no"]);
     let source = cluster.nodes[0].address().to_string();
     let send = |args: &[&str]| {
         let leader = cluster.nodes[cluster.leader_of(&format!("{{{}}}", args[1]))].address();
@@ -250,7 +254,7 @@ fn imports_redis_7_under_write_load() {
 
 #[test]
 fn imports_newest_redis_under_write_load() {
-    let redis = Redis::start_newest(&["--repl-diskless-sync-delay", "0"]);
+    let redis = Redis::start_newest(&NO_SYNC_DELAY);
     assert_live_import(&redis);
 }
 
@@ -261,6 +265,7 @@ fn imports_redis_cluster_under_write_load() {
     let tags: Vec<String> = (0..3).map(|master| redis_cluster.hash_tag_of(master)).collect();
     let mut writers = Vec::new();
     for (server, tag) in servers().zip(&tags) {
+        assert_eq!(query_text(server, "CONFIG SET repl-diskless-sync-delay 0"), "OK");
         let mut redis_conn = RespConnection::connect(server).expect("failed to connect");
         for number in 0..500 {
             redis_conn
@@ -295,7 +300,7 @@ fn imports_redis_cluster_under_write_load() {
 
 #[test]
 fn import_follows_swapdb() {
-    let redis = Redis::start(&[]);
+    let redis = Redis::start(&NO_SYNC_DELAY);
     let server = redis.address();
     let mut redis_conn = RespConnection::connect(server).expect("failed to connect");
     let mut send = |args: &[&str]| redis_conn.call(args).expect("the server replies");
@@ -329,7 +334,7 @@ fn import_follows_swapdb() {
     wait::until("both databases match the source", || {
         (keys("0") == ["both", "only-1"] && keys("1") == ["both", "last"]).then_some(())
     });
-    assert_eq!(text(&query(target, "GET both").expect("the server replies")), "1");
+    wait::until("the value is swapped", || (query_text(target, "GET both") == "1").then_some(()));
     follow.kill().expect("failed to kill the process");
     follow.wait().expect("failed to wait for the process");
 }
@@ -376,7 +381,7 @@ fn import_lists_what_it_does_not_copy() {
 
 #[test]
 fn import_refuses_a_source_that_hides_its_users() {
-    let (redis, node) = (Redis::start(&["--repl-diskless-sync-delay", "0"]), Node::start(&[]));
+    let (redis, node) = (Redis::start(&NO_SYNC_DELAY), Node::start(&[]));
     assert_eq!(query_text(redis.address(), "ACL SETUSER default -acl"), "OK");
     let [source, target] = [redis.address(), node.address()].map(|it| it.to_string());
     let output = cli(&["import", &source, &target, "--cutover", "--yes"]);

@@ -11,9 +11,10 @@ use quoris_tests::node::{Node, copy_dir};
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
+use super::copy_data_dir;
 use super::wiped::lost_writes;
 
-const ARGUMENTS: [&str; 4] = ["--cluster-node-timeout", "1000", "--aof-segment-size", "16kb"];
+const ARGUMENTS: [&str; 4] = ["--cluster-node-timeout", "2000", "--aof-segment-size", "16kb"];
 
 /// Starts a three-node shard and returns it with the indexes of its leader and its followers.
 fn start_shard(arguments: &[&str]) -> (Cluster, [usize; 3]) {
@@ -43,8 +44,7 @@ fn wait_for_value(node: &Node, value: &str) {
 
 /// Keeps a copy of the data directory for [`roll_back`].
 fn save_copy(node: &Node) {
-    let _ = fs::remove_dir_all(node.dir().join("old"));
-    copy_dir(&node.data_dir(), &node.dir().join("old"));
+    copy_data_dir(node, &node.dir().join("old"));
 }
 
 /// Replaces one directory of a stopped node with its saved copy; `""` means the whole data
@@ -106,7 +106,8 @@ fn assert_no_lost_write(cluster: &mut Cluster, value: &str, damage: impl Fn(&Nod
 
 #[test]
 fn a_node_without_its_log_does_not_vote_until_it_has_caught_up() {
-    let (mut cluster, _) = start_shard(&[]);
+    // The scenario holds whichever node leads, and waits for several node timeouts.
+    let (mut cluster, _) = start_shard(&["--cluster-node-timeout", "1000"]);
     assert_no_lost_write(&mut cluster, "first", remove_log);
     assert_no_lost_write(&mut cluster, "second", |node| roll_back(node, "aof"));
     assert_no_lost_write(&mut cluster, "third", truncate_newest_segment);

@@ -10,7 +10,7 @@ use quoris_tests::wait;
 
 use super::writer::Writer;
 
-const ARGUMENTS: &[&str] = &["--cluster-node-timeout", "1000"];
+const ARGUMENTS: &[&str] = &super::NODE_TIMEOUT;
 
 /// Runs `CLUSTER VERIFY` and waits until `replicas` nodes are reported equal.
 fn assert_replicas_equal(cluster: &Cluster, replicas: usize) {
@@ -69,7 +69,7 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
     for _ in 0..2 {
         cluster.join(Node::start(ARGUMENTS), "");
     }
-    let writer = Writer::start(&cluster, "members come and go");
+    let writer = Writer::start_paced(&cluster, "members come and go");
     assert_replicas_equal(&cluster, 3);
 
     // Replace a permanently failed node with an empty one.
@@ -96,7 +96,7 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
     writer.finish().assert_present(&cluster);
 
     // Remove the leader twice, leaving one node. Removed nodes reject requests.
-    let writer = Writer::start(&cluster, "one is left");
+    let writer = Writer::start_paced(&cluster, "one is left");
     let mut removed = Vec::new();
     for _ in 0..2 {
         let leader = cluster.leaders()[0];
@@ -158,8 +158,7 @@ fn replaced_node_can_stop_immediately() {
 
 #[test]
 fn node_of_five_voter_shard_can_be_replaced() {
-    let (cluster, new) =
-        (Cluster::start(1, 5, &["--cluster-node-timeout", "2000"]), Node::start(&[]));
+    let (cluster, new) = (Cluster::start(1, 5, ARGUMENTS), Node::start(ARGUMENTS));
     let [from, to] = [&cluster.nodes[1], &new].map(|node| node.address().to_string());
     cli(&["replace-node", "--yes", "--node", &from, &from, &to]).success();
     wait::until("the new node is one of five voters", || {
@@ -191,14 +190,14 @@ fn dead_voter_is_replaced_promptly_with_a_long_node_timeout() {
 
 #[test]
 fn membership_changes_survive_full_restart() {
-    let mut cluster = Cluster::from_nodes(1, vec![Node::start(&[])]);
+    let mut cluster = Cluster::from_nodes(1, vec![Node::start(ARGUMENTS)]);
     // Force a topology snapshot that contains only the first node.
     for round in 0..50 {
         let request = format!("ACL SETUSER filler reset ~{round}{}", "x".repeat(30_000));
         assert_eq!(query_text(cluster.nodes[0].address(), &request), "OK");
     }
     for _ in 0..3 {
-        cluster.join(Node::start(&[]), "");
+        cluster.join(Node::start(ARGUMENTS), "");
     }
     let [first, second] = [0, 1].map(|index| cluster.nodes[index].address().to_string());
     cli(&["remove-node", "--yes", "--node", &second, &first]).success();

@@ -15,27 +15,33 @@ use quoris_tests::subprocess::cli;
 use quoris_tests::{http, wait};
 use tempfile::TempDir;
 
-const ARGUMENTS: [&str; 4] = ["--persistence", "none", "--cluster-node-timeout", "1000"];
+use super::call_leader;
 
-/// Together with their values, the keys are larger than the log that a leader retains.
-const KEYS: usize = 400;
+const ARGUMENTS: [&str; 4] = ["--persistence", "none", "--cluster-node-timeout", "2000"];
+
+const SHORT_BACKLOG: [&str; 2] = ["--repl-backlog-size", "1mb"];
+
+/// Together with their values, the keys are several times larger than [`SHORT_BACKLOG`].
+const KEYS: usize = 100;
 const VALUE_BYTES: usize = 64 << 10;
+/// For scenarios that take place while a node is receiving a snapshot.
+const LARGE_VALUE_BYTES: usize = 256 << 10;
 const VALUE_WORD: &str = "confidential";
 
 const ENDLESS_SCRIPT: [&str; 3] =
     ["EVAL", "redis.call('SET', 'a', 1) redis.call('FLUSHDB') while true do end", "0"];
 
 /// Starts a shard of three nodes with [`KEYS`] keys. Returns the leader's index first.
-fn start_filled_shard() -> (Cluster, [usize; 3]) {
-    let cluster = Cluster::start(1, 3, &ARGUMENTS);
+fn start_filled_shard(value_bytes: usize) -> (Cluster, [usize; 3]) {
+    let cluster = Cluster::start(1, 3, &[&ARGUMENTS[..], &SHORT_BACKLOG].concat());
     let leader = cluster.leader_of("key");
-    fill(cluster.nodes[leader].address());
+    fill(cluster.nodes[leader].address(), value_bytes);
     (cluster, [0, 1, 2].map(|step| (leader + step) % 3))
 }
 
-fn fill(leader: SocketAddr) {
+fn fill(leader: SocketAddr, value_bytes: usize) {
     let mut conn = RespConnection::connect(leader).expect("failed to connect");
-    let value = VALUE_WORD.repeat(VALUE_BYTES / VALUE_WORD.len());
+    let value = VALUE_WORD.repeat(value_bytes / VALUE_WORD.len());
     for number in 0..KEYS {
         let reply = conn.call(&["SET", &format!("key:{number}"), &value]);
         assert_eq!(text(&reply.expect("the server replies")), "OK");
@@ -51,14 +57,6 @@ fn wait_until_voting(node: &Node, keys: usize) {
         let role: String = info(node.address(), "quoris_role")?;
         (["leader", "follower"].contains(&&*role) && key_count(node)? == keys).then_some(())
     });
-}
-
-/// Sends a command with `key` to its leader until the reply is not an error.
-fn call_leader(cluster: &Cluster, key: &str, request: &str) -> String {
-    wait::until("the leader serves the key", || {
-        let reply = query(cluster.nodes[cluster.leader_of(key)].address(), request).ok()?;
-        reply.as_error().is_none().then(|| text(&reply))
-    })
 }
 
 fn wait_for_event(node: &Node, event: &str) {
@@ -77,7 +75,7 @@ fn has_value_on_disk(path: &Path) -> bool {
 
 #[test]
 fn rolling_restart_keeps_the_data_and_stores_none_of_it() {
-    let (mut cluster, order) = start_filled_shard();
+    let (mut cluster, order) = start_filled_shard(VALUE_BYTES);
     for index in order {
         cluster.nodes[index].kill();
         cluster.nodes[index].restart();
@@ -87,14 +85,16 @@ fn rolling_restart_keeps_the_data_and_stores_none_of_it() {
         node.wait_for_log("installing a snapshot");
         assert!(!node.log().contains("a quorum has restarted"), "{}", node.log());
         assert!(!has_value_on_disk(&node.data_dir()));
-        let log_bytes: usize = info(node.address(), "mem_replication_backlog").expect("a field");
-        assert!(log_bytes < KEYS * VALUE_BYTES / 4 * 3, "{log_bytes}");
+        wait::until("the log is purged", || {
+            let log_bytes: usize = info(node.address(), "mem_replication_backlog")?;
+            (log_bytes < KEYS * VALUE_BYTES / 4 * 3).then_some(())
+        });
     }
 }
 
 #[test]
 fn shard_resumes_from_the_survivor() {
-    let (mut cluster, [leader, survivor, other]) = start_filled_shard();
+    let (mut cluster, [leader, survivor, other]) = start_filled_shard(VALUE_BYTES);
     wait_until_voting(&cluster.nodes[survivor], KEYS);
     [leader, other].into_iter().for_each(|index| cluster.nodes[index].kill());
     [leader, other].into_iter().for_each(|index| cluster.nodes[index].restart());
@@ -127,7 +127,7 @@ fn metrics_report_a_resumed_shard() {
 /// that state.
 #[test]
 fn followers_catch_up_while_a_script_waits_for_them() {
-    let (mut cluster, [leader, first, second]) = start_filled_shard();
+    let (mut cluster, [leader, first, second]) = start_filled_shard(VALUE_BYTES);
     let address = cluster.nodes[leader].address();
     let mut conn = RespConnection::connect(address).expect("failed to connect");
     let script = "redis.call('SET', 'script', 1) return 7";
@@ -145,7 +145,7 @@ fn followers_catch_up_while_a_script_waits_for_them() {
 
 #[test]
 fn survivor_that_returns_late_discards_its_data() {
-    let (mut cluster, [late, first, second]) = start_filled_shard();
+    let (mut cluster, [late, first, second]) = start_filled_shard(VALUE_BYTES);
     cluster.nodes[late].signal("-STOP");
     [first, second].into_iter().for_each(|index| cluster.nodes[index].kill());
     [first, second].into_iter().for_each(|index| cluster.nodes[index].restart());
@@ -271,7 +271,7 @@ fn member_is_not_replaced_or_removed_while_a_restarted_node_cannot_vote() {
 #[test]
 fn backup_works_although_save_does_not() {
     let source = Node::start(&ARGUMENTS);
-    fill(source.address());
+    fill(source.address(), VALUE_BYTES);
     for request in ["SAVE", "BGSAVE", "BGREWRITEAOF"] {
         assert!(query_text(source.address(), request).contains("persistence is none"), "{request}");
     }
@@ -303,7 +303,7 @@ fn script_that_has_written_to_the_only_copy_cannot_be_killed() {
 /// The leader cannot cancel the transfer, and the restarted followers do not start an election.
 #[test]
 fn shard_resumes_after_both_followers_restart_during_a_leadership_transfer() {
-    let (mut cluster, [leader, followers @ ..]) = start_filled_shard();
+    let (mut cluster, [leader, followers @ ..]) = start_filled_shard(VALUE_BYTES);
     cluster.nodes.iter().for_each(|node| wait_until_voting(node, KEYS));
     followers.iter().for_each(|node| cluster.nodes[*node].signal("-STOP"));
     assert_eq!(query_text(cluster.nodes[leader].address(), "CLUSTER DRAIN"), "OK");
@@ -318,10 +318,10 @@ fn shard_resumes_after_both_followers_restart_during_a_leadership_transfer() {
 /// the leader's index first.
 fn start_busy_shard(size: usize) -> (Cluster, Vec<usize>) {
     let limits = ["--busy-reply-threshold", "1", "--script-time-limit", "0"];
-    let cluster = Cluster::start(1, size, &[&ARGUMENTS[..], &limits].concat());
+    let cluster = Cluster::start(1, size, &[&ARGUMENTS[..], &SHORT_BACKLOG, &limits].concat());
     let leader = cluster.leader_of("key");
     let address = cluster.nodes[leader].address();
-    fill(address);
+    fill(address, VALUE_BYTES);
     cluster.nodes.iter().for_each(|node| wait_until_voting(node, KEYS));
     let mut conn = RespConnection::connect(address).expect("failed to connect");
     // The script is rejected while the followers are not ready.
@@ -410,7 +410,7 @@ fn check_reports_a_script_on_the_leader_with_the_only_copy() {
 /// The first leader still replies to the second one shortly before it discards its data.
 #[test]
 fn scripts_that_are_killed_on_successive_leaders_keep_a_copy_of_the_data() {
-    let (mut cluster, [first, second, down]) = start_filled_shard();
+    let (mut cluster, [first, second, down]) = start_filled_shard(LARGE_VALUE_BYTES);
     wait_until_voting(&cluster.nodes[second], KEYS);
     cluster.nodes[down].kill();
     let [first, second] = [first, second].map(|index| cluster.nodes[index].address());
@@ -445,7 +445,7 @@ fn scripts_that_are_killed_on_successive_leaders_keep_a_copy_of_the_data() {
 /// Each stop makes a leader discard its data, so the third one has the only copy at first.
 #[test]
 fn endless_script_that_is_retried_on_every_leader_is_always_stopped() {
-    let (cluster, _) = start_filled_shard();
+    let (cluster, _) = start_filled_shard(LARGE_VALUE_BYTES);
     for node in &cluster.nodes {
         wait_until_voting(node, KEYS);
         assert_eq!(query_text(node.address(), "CONFIG SET script-time-limit 1"), "OK");

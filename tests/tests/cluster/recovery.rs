@@ -454,6 +454,10 @@ fn restore_survives_migration_and_node_loss() {
     backup_dir.backup("backup", &source[0]);
     let mut target = Cluster::start(1, 3, &[]);
     target.invite(Node::start(&[]), "NEWSHARD");
+    wait::until("the node has restarted as a member", || {
+        let info = text(&query(target.nodes[3].address(), "CLUSTER INFO").ok()?);
+        info.contains("join_state:joined").then_some(())
+    });
     let leader = target.leader_of("key");
     let (backup, seed) = (backup_dir.path("backup"), address(&target.nodes[leader]));
     let restore = thread::spawn(move || cli(&["restore", &backup, &seed]));

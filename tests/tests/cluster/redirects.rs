@@ -6,7 +6,7 @@ use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
 
-use super::start_cluster;
+use super::{start_shard, start_stable_cluster};
 
 /// Keys with their hash slots.
 const FOO: (&str, u16) = ("foo", 12182);
@@ -32,7 +32,7 @@ fn moved_error(cluster: &Cluster, slot: u16, leader: usize) -> String {
 
 #[test]
 fn non_leaders_redirect_to_leader() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_stable_cluster();
     for (key, slot) in [FOO, BAR, HELLO] {
         let leader = cluster.leader_of(key);
         assert_eq!(raw_reply(cluster, leader, &format!("SET {key} 1")), "+OK\r\n");
@@ -47,7 +47,7 @@ fn non_leaders_redirect_to_leader() {
 
 #[test]
 fn multi_key_commands_require_one_slot() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_stable_cluster();
     let crossslot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
     for node in 0..9 {
         assert_eq!(raw_reply(cluster, node, "MGET foo bar"), crossslot);
@@ -64,7 +64,7 @@ fn multi_key_commands_require_one_slot() {
 
 #[test]
 fn follower_serves_reads_after_readonly() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_stable_cluster();
     let (key, slot) = FOO;
     let leader = cluster.leader_of(key);
     let reply = query(cluster.nodes[leader].address(), &format!("SET {key} read"))
@@ -94,7 +94,7 @@ fn follower_serves_reads_after_readonly() {
 
 #[test]
 fn restarted_follower_neither_serves_old_data_nor_repeats_notifications() {
-    let arguments = ["--cluster-node-timeout", "1000", "--notify-keyspace-events", "Eg"];
+    let arguments = ["--cluster-node-timeout", "2000", "--notify-keyspace-events", "Eg"];
     let cluster = &mut Cluster::start(1, 3, &arguments);
     let delete = |cluster: &Cluster, key: &str| {
         wait::until("the leader deletes a key", || {
@@ -126,7 +126,7 @@ fn restarted_follower_neither_serves_old_data_nor_repeats_notifications() {
 fn follower_serves_no_reads_until_it_has_applied_the_writes_that_it_missed() {
     const WRITES: usize = 200_000;
     const PIPELINE: usize = 1000;
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_shard();
     let follower = cluster.followers_of("key")[0];
     cluster.nodes[follower].kill();
     for batch in 0..WRITES / PIPELINE {
@@ -147,7 +147,7 @@ fn follower_serves_no_reads_until_it_has_applied_the_writes_that_it_missed() {
 
 #[test]
 fn follower_with_a_complete_snapshot_serves_no_reads_until_it_reaches_a_leader() {
-    let cluster = &mut Cluster::start(1, 3, &["--cluster-node-timeout", "1000"]);
+    let cluster = &mut start_shard();
     let follower = cluster.followers_of("key")[0];
     let read = |cluster: &Cluster| raw_reply(cluster, follower, "READONLY\r\nGET key");
     let write = |cluster: &Cluster, request: &str| {
@@ -185,7 +185,7 @@ fn follower_with_a_complete_snapshot_serves_no_reads_until_it_reaches_a_leader()
 
 #[test]
 fn follower_rejects_flush() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_shard();
     let follower = cluster.followers_of("foo")[0];
     let error = "-READONLY You can't write against a read only replica.\r\n";
     assert_eq!(raw_reply(cluster, follower, "FLUSHALL"), error);

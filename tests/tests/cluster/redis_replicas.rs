@@ -42,6 +42,7 @@ fn assert_partial_resync_on_every_node(redis: &Redis) {
     send_fixed_writes(cluster.nodes[first].address(), 5);
     replicate_from(redis, &cluster.nodes[first]);
 
+    cluster.nodes[first].wait_for_log("sent the snapshot for a full resync");
     let writer = Writer::start(&cluster, KEY);
     cluster.nodes[first].kill();
     let second = cluster.leader_of(KEY);

@@ -4,7 +4,7 @@ use quoris_tests::cluster::Cluster;
 use redis::cluster::cluster_pipe;
 use redis::{Commands as _, RedisResult};
 
-use super::start_cluster;
+use super::start_stable_cluster;
 use super::writer::connect;
 
 fn check_strings(cluster: &Cluster) {
@@ -46,7 +46,7 @@ fn check_collections(cluster: &Cluster) {
 
 #[test]
 fn redis_rs_works_with_cluster() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_stable_cluster();
     check_strings(cluster);
     check_pipelines(cluster);
     check_collections(cluster);

@@ -3,19 +3,22 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quoris_tests::client::info;
 use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
+use quoris_tests::wait;
 
-use super::snapshot::short_log_cluster;
+use super::snapshot::{newest_segment_start, short_log_cluster};
 use super::writer::Writer;
 
 /// Returns the newest file with this extension.
-fn newest_file(dir: &Path, extension: &str) -> PathBuf {
+fn newest_file(dir: &Path, extension: &str) -> Option<PathBuf> {
     let files = fs::read_dir(dir)
-        .expect("failed to list the directory")
+        .ok()?
         .map(|entry| entry.expect("failed to read a directory entry").path());
     let files = files.filter(|path| path.extension().is_some_and(|actual| actual == extension));
-    files.max().expect("a file has this extension")
+    files.max()
 }
 
 fn flip_a_bit(path: &Path, offset_for: impl Fn(usize) -> usize) {
@@ -25,14 +28,30 @@ fn flip_a_bit(path: &Path, offset_for: impl Fn(usize) -> usize) {
     fs::write(path, bytes).expect("failed to write the file");
 }
 
+/// Kills a node at a moment when it has a snapshot, and several records in its newest segment.
+/// Requires ongoing writes.
+fn kill_with_snapshot_and_records(node: &mut Node) {
+    wait::until("the node has files to corrupt", || {
+        newest_file(&node.data_dir().join("snapshots"), "rdb")?;
+        let applied: u64 = info(node.address(), "quoris_applied_index")?;
+        node.signal("-STOP");
+        let has_records = applied >= newest_segment_start(node) + 10;
+        if !has_records {
+            node.signal("-CONT");
+        }
+        has_records.then_some(())
+    });
+    node.kill();
+}
+
 /// Corrupts a stopped follower, asserts that it refuses to start, repairs it, and returns the
 /// output of `repair`.
 fn corrupt_and_repair(cluster: &mut Cluster, damage: impl Fn(&Path)) -> String {
     let leader = cluster.leaders()[0];
     let follower = (leader + 1) % 3;
-    let writer = Writer::start(cluster, "a disk fails");
+    let writer = Writer::start_paced(cluster, "a disk fails");
     super::snapshot::make_snapshots(cluster);
-    cluster.nodes[follower].kill();
+    kill_with_snapshot_and_records(&mut cluster.nodes[follower]);
     let data = cluster.nodes[follower].data_dir();
     damage(&data);
     let failed_start = cluster.nodes[follower].run_until_exit();
@@ -64,7 +83,10 @@ fn corrupt_and_repair(cluster: &mut Cluster, damage: impl Fn(&Path)) -> String {
 fn repairs_corrupt_snapshot() {
     let cluster = &mut short_log_cluster();
     let output = corrupt_and_repair(cluster, |data| {
-        flip_a_bit(&newest_file(&data.join("snapshots"), "rdb"), |len| len / 2);
+        flip_a_bit(
+            &newest_file(&data.join("snapshots"), "rdb").expect("there is a snapshot"),
+            |len| len / 2,
+        );
     });
     assert!(!output.contains("damaged"), "{output}");
 }
@@ -74,7 +96,7 @@ fn repairs_corrupt_log() {
     let cluster = &mut short_log_cluster();
     let output = corrupt_and_repair(cluster, |data| {
         // Corrupt the first record, so that it cannot be mistaken for a torn tail.
-        flip_a_bit(&newest_file(&data.join("aof"), "aof"), |_| 110);
+        flip_a_bit(&newest_file(&data.join("aof"), "aof").expect("there is a segment"), |_| 110);
     });
     assert!(output.contains("aof.damaged-"), "{output}");
 }

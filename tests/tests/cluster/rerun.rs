@@ -18,7 +18,7 @@ use quoris_tests::{binaries, wait};
 
 use super::wiped::wipe;
 
-const ARGUMENTS: &[&str] = &["--cluster-node-timeout", "1000"];
+const ARGUMENTS: &[&str] = &super::NODE_TIMEOUT;
 
 fn address(node: &Node) -> String {
     node.address().to_string()

@@ -190,7 +190,7 @@ fn migration_survives_source_and_target_failover() {
         let _: usize =
             connection.setrange(format!("large:{number}"), 50_000, "x").expect("SETRANGE succeeds");
     }
-    let writer = Writer::start(&cluster, "moving");
+    let writer = Writer::start_paced(&cluster, "moving");
     let successor = cluster.leader_of(target);
     start_migration(&cluster, "0 8191", successor);
     // Pause the migration in its first attempt until both leaders have been killed.

@@ -45,7 +45,7 @@ fn file_indexes(directory: &Path) -> Vec<u64> {
     names.filter_map(|name| digits(name.into_string().ok()?)).collect()
 }
 
-fn newest_segment_start(node: &Node) -> u64 {
+pub fn newest_segment_start(node: &Node) -> u64 {
     file_indexes(&node.data_dir().join("aof")).into_iter().max().unwrap_or_default()
 }
 

@@ -31,7 +31,7 @@ fn expect_ok(node: SocketAddr, line: &str) {
 
 #[test]
 fn acl_change_applies_to_all_nodes() {
-    let cluster = start_cluster();
+    let cluster = Cluster::start(3, 1, &super::LONG_NODE_TIMEOUT);
     let nodes = cluster.addresses();
     expect_ok(nodes[0], "ACL SETUSER app on >secret ~* +ping +acl|whoami +subscribe &news");
     let mut clients: Vec<RespConnection> = nodes

@@ -11,7 +11,7 @@ use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 use serde_json::Value;
 
-use super::start_cluster;
+use super::start_stable_cluster;
 
 fn query_node(cluster: &Cluster, node: usize, command: &str) -> Reply {
     query(cluster.nodes[node].address(), command).expect("the server replies")
@@ -44,7 +44,7 @@ fn slots(cluster: &Cluster, node: usize) -> Vec<(i64, i64, Vec<i64>)> {
 
 #[test]
 fn cluster_slots_covers_every_slot_with_three_nodes() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_stable_cluster();
     let leaders = cluster.leaders();
     for node in 0..9 {
         let ranges = slots(cluster, node);
@@ -63,7 +63,7 @@ fn cluster_slots_covers_every_slot_with_three_nodes() {
 
 #[test]
 fn cluster_nodes_has_a_line_per_node() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_stable_cluster();
     for node in 0..9 {
         let nodes = text(&query_node(cluster, node, "CLUSTER NODES"));
         let lines: Vec<Vec<&str>> =
@@ -105,7 +105,7 @@ fn field<'a>(reply: &'a Reply, name: &str) -> &'a Reply {
 
 #[test]
 fn cluster_shards_reports_roles_and_health() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_stable_cluster();
     let reply = query_node(cluster, 5, "CLUSTER SHARDS");
     let shards = elements(&reply);
     assert_eq!(shards.len(), 3);
@@ -129,7 +129,7 @@ fn cluster_shards_reports_roles_and_health() {
 
 #[test]
 fn cluster_info_reports_slot_and_node_counts() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_stable_cluster();
     let info = text(&query_node(cluster, 3, "CLUSTER INFO"));
     for line in [
         "cluster_state:ok",
@@ -145,7 +145,7 @@ fn cluster_info_reports_slot_and_node_counts() {
 
 #[test]
 fn cli_reports_node_failure_and_recovery() {
-    let cluster = &mut start_cluster();
+    let cluster = &mut start_stable_cluster();
     let follower = cluster.followers_of("some:key")[0];
     let seed = cluster.nodes[(follower + 1) % 9].address().to_string();
     let status: Value = serde_json::from_str(&cli(&["status", "--json", &seed]).success())

@@ -14,6 +14,8 @@ use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
+use super::call_leader;
+
 const TIMEOUT_FLAGS: [&str; 2] = ["--cluster-node-timeout", "1000"];
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
 
@@ -63,7 +65,7 @@ fn a_wiped_node_is_claimed_and_its_writes_are_preserved() {
     let mut cluster = Cluster::start(1, 3, &TIMEOUT_FLAGS);
     let wiped = cluster.leader_of("key");
     let address = cluster.nodes[wiped].address();
-    assert_eq!(query_text(address, "SET key clustered"), "OK");
+    assert_eq!(call_leader(&cluster, "key", "SET key clustered"), "OK");
     // With its peers down, the node cannot learn that it was a cluster member.
     cluster.nodes.iter_mut().for_each(Node::kill);
     wipe(&mut cluster.nodes[wiped]);
@@ -87,10 +89,7 @@ fn a_wiped_node_is_claimed_and_its_writes_are_preserved() {
     let output = operate(&cluster.nodes, &[]);
     assert!(output.contains("lost-writes/"), "{output}");
     cluster.wait_until_healthy();
-    assert_eq!(
-        query_text(cluster.nodes[cluster.leader_of("key")].address(), "GET key"),
-        "clustered"
-    );
+    assert_eq!(call_leader(&cluster, "key", "GET key"), "clustered");
     assert!(lost_writes(&cluster.nodes[wiped]).contains("SET stray detached"));
     cluster.nodes[wiped].wait_for_log("lost-writes/");
 }

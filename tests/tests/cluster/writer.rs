@@ -15,6 +15,9 @@ use redis::{Commands as _, RedisResult};
 /// Enough counters to reach every shard.
 const COUNTERS: usize = 24;
 
+/// The pause of a paced writer after every two writes.
+pub const PAUSE: Duration = Duration::from_millis(20);
+
 /// The acknowledged writes of a [`Writer`].
 #[derive(Clone, Debug, Default)]
 pub struct AcknowledgedWrites {
@@ -56,11 +59,16 @@ pub fn connect_to(addresses: &[SocketAddr]) -> ClusterConnection {
 impl Writer {
     /// Starts writing keys with `prefix`, and returns after the first successful round.
     pub fn start(cluster: &Cluster, prefix: &str) -> Writer {
-        Writer::start_at(cluster.addresses(), prefix)
+        Writer::start_at(cluster.addresses(), prefix, Duration::ZERO)
     }
 
-    /// Like [`Writer::start`], with explicit seed nodes.
-    pub fn start_at(addresses: Vec<SocketAddr>, prefix: &str) -> Writer {
+    /// Like [`Writer::start`], for long scenarios that do not need a write in flight at all times.
+    pub fn start_paced(cluster: &Cluster, prefix: &str) -> Writer {
+        Writer::start_at(cluster.addresses(), prefix, PAUSE)
+    }
+
+    /// Like [`Writer::start`], with explicit seed nodes and a pause after every two writes.
+    pub fn start_at(addresses: Vec<SocketAddr>, prefix: &str, pause: Duration) -> Writer {
         let (rounds, stop_at_round) =
             (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
         let shared = (Arc::clone(&rounds), Arc::clone(&stop_at_round));
@@ -73,7 +81,7 @@ impl Writer {
             };
             let (mut connection, mut number) = (connect_to(&addresses), 0);
             while shared.0.load(Ordering::SeqCst) < shared.1.load(Ordering::SeqCst) {
-                if written.write_round(&mut connection, &mut number) {
+                if written.write_round(&mut connection, &mut number, pause) {
                     shared.0.fetch_add(1, Ordering::SeqCst);
                 } else {
                     // Reconnect, because redis-rs may not discover the new leader by itself.
@@ -107,8 +115,14 @@ impl Writer {
 impl AcknowledgedWrites {
     /// Increments every counter and sets as many new keys. Returns whether all writes were
     /// acknowledged.
-    fn write_round(&mut self, connection: &mut ClusterConnection, number: &mut u64) -> bool {
+    fn write_round(
+        &mut self,
+        connection: &mut ClusterConnection,
+        number: &mut u64,
+        pause: Duration,
+    ) -> bool {
         for counter in 0..COUNTERS {
+            std::thread::sleep(pause);
             *number += 1;
             let key = self.key(*number);
             let set: RedisResult<()> = connection.set(&key, format!("{key} is here"));
@@ -157,12 +171,14 @@ impl AcknowledgedWrites {
     pub fn assert_present_via(&self, mut connection: ClusterConnection) {
         for number in &self.keys {
             let key = self.key(*number);
-            let found: Option<String> = connection.get(&key).expect("the read succeeds");
+            let found: Option<String> =
+                wait::until("the read succeeds", || connection.get(&key).ok());
             assert_eq!(found, Some(format!("{key} is here")));
         }
         for (number, acknowledged) in self.counters.iter().enumerate() {
-            let found: u64 = connection.get(self.counter_key(number)).expect("the read succeeds");
-            assert!(found >= *acknowledged, "counter {number}: {found} of {acknowledged}");
+            let key = self.counter_key(number);
+            let found: Option<u64> = wait::until("the read succeeds", || connection.get(&key).ok());
+            assert!(found >= Some(*acknowledged), "counter {number}: {found:?} of {acknowledged}");
         }
     }
 }

@@ -45,9 +45,34 @@ fn start_with_fillable_disk(arguments: &[&str]) -> Node {
     node
 }
 
-fn start_with_fillable_disks(arguments: &[&str]) -> Cluster {
+/// Waits for the writes that a node still makes after it has answered `PING`: the first elections
+/// of both groups, and the opening of the event log.
+fn wait_until_started(cluster: &Cluster) {
+    wait_until_check_passes(cluster);
+    for node in &cluster.nodes {
+        wait::until("the event log is open", || {
+            query(node.address(), "CLUSTER EVENTS").ok().filter(|it| it.as_error().is_none())
+        });
+    }
+}
+
+fn start_single_node_without_persistence() -> Node {
+    let node = start_with_fillable_disk(&["--persistence", "none"]);
+    let mut cluster = Cluster::from_nodes(1, vec![node]);
+    wait_until_started(&cluster);
+    cluster.nodes.remove(0)
+}
+
+fn start_shards_with_fillable_disks(shards: usize, arguments: &[&str]) -> Cluster {
     let arguments = [&ARGUMENTS[..], arguments].concat();
-    Cluster::bootstrap(1, (0..3).map(|_| start_with_fillable_disk(&arguments)).collect())
+    let nodes = (0..3 * shards).map(|_| start_with_fillable_disk(&arguments));
+    let cluster = Cluster::bootstrap(shards, nodes.collect());
+    wait_until_started(&cluster);
+    cluster
+}
+
+fn start_with_fillable_disks(arguments: &[&str]) -> Cluster {
+    start_shards_with_fillable_disks(1, arguments)
 }
 
 #[test]
@@ -190,7 +215,7 @@ fn a_follower_with_a_full_disk_and_the_longest_log_is_elected() {
 
 #[test]
 fn log_events_fails_if_no_event_log_is_readable() {
-    let node = start_with_fillable_disk(&["--persistence", "none"]);
+    let node = start_single_node_without_persistence();
     fs::write(node.dir().join("full"), "").expect("failed to create the file");
     assert_eq!(query_text(node.address(), "CONFIG SET maxmemory-samples 7"), "OK");
     node.wait_for_log("the event log is unavailable");
@@ -214,7 +239,7 @@ fn a_leader_with_a_full_disk_transfers_its_leadership_without_persistence() {
 
 #[test]
 fn a_single_node_without_persistence_keeps_its_data_whenever_its_disk_fills() {
-    let node = start_with_fillable_disk(&["--persistence", "none"]);
+    let node = start_single_node_without_persistence();
     let query = |command: &str| query_text(node.address(), command);
     assert_eq!(query("SET key 1"), "OK");
     for round in 0..2 {
@@ -343,9 +368,7 @@ fn a_reload_after_a_full_disk_does_not_readmit_a_deleted_user() {
 /// Starts two shards of three nodes without persistence, and fills the disks of the followers of
 /// the shard of [`FIRST`]. Returns that shard's leader and followers.
 fn start_two_shards_with_full_followers() -> (Cluster, usize, [usize; 2]) {
-    let arguments = [&ARGUMENTS[..], &IN_MEMORY].concat();
-    let nodes = (0..6).map(|_| start_with_fillable_disk(&arguments));
-    let cluster = Cluster::bootstrap(2, nodes.collect());
+    let cluster = start_shards_with_fillable_disks(2, &IN_MEMORY);
     let leader = cluster.leader_of(FIRST);
     let shard_of = |node: usize| query_text(cluster.nodes[node].address(), "CLUSTER MYSHARDID");
     let followers = (0..6).filter(|node| *node != leader && shard_of(*node) == shard_of(leader));
@@ -383,12 +406,15 @@ fn followers_with_full_disks_do_not_allow_a_script_to_start_without_persistence(
     let leader = cluster.leader_of(FIRST);
     let followers = [1, 2].map(|step| (leader + step) % 3);
     fill_disks(&cluster, &followers, 2);
-    // The replies to these entries tell the leader.
     fill(&cluster, "full");
     let script = ["EVAL", "redis.call('SET', 'a', 1) redis.call('FLUSHDB') while true do end", "0"];
-    let conn = RespConnection::connect(cluster.nodes[leader].address());
-    let reply = conn.and_then(|mut conn| conn.call(&script)).expect("the server replies");
-    assert!(text(&reply).starts_with("TRYAGAIN"), "{}", text(&reply));
+    let mut conn =
+        RespConnection::connect(cluster.nodes[leader].address()).expect("failed to connect");
+    let mut call = |args: &[&str]| text(&conn.call(args).expect("the server replies"));
+    // Each follower reports its full disk when it acknowledges an entry.
+    assert_eq!([call(&["SET", "key", "1"]), call(&["WAIT", "2", "0"])], ["OK", "2"]);
+    let reply = call(&script);
+    assert!(reply.starts_with("TRYAGAIN"), "{reply}");
     assert_filled(&cluster, "full");
 }
 

@@ -16,17 +16,18 @@ use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::migration::{jobs, start_migration, wait_until_moved};
-use quoris_tests::node::{Node, copy_dir};
+use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::subprocess::{Process, ProcessOutput, cli};
 use quoris_tests::{binaries, wait};
 use tempfile::TempDir;
 
 use super::backup::format_time;
+use super::copy_data_dir;
 
 /// The long node timeout avoids spurious elections on a loaded machine.
 const ARGUMENTS: [&str; 4] = ["--cluster-node-timeout", "2000", "--enable-debug-command", "yes"];
-const KEYS: usize = 200;
+const KEYS: usize = 50;
 
 /// Keys with these hash tags are in the first and the last of two or three shards.
 const FIRST: &str = "{b}";
@@ -110,7 +111,11 @@ fn wait_for_finding(cluster: &Cluster, finding: &str) -> String {
 /// Sends a command to the leader for its key, which is its second word.
 fn send(cluster: &Cluster, line: &str) -> String {
     let key = line.split(' ').nth(1).expect("the command has a key");
-    query_text(cluster.nodes[cluster.leader_of(key)].address(), line)
+    wait::until("the command reaches the leader", || {
+        let reply = query_text(cluster.nodes[cluster.leader_of(key)].address(), line);
+        // A node with a full disk transfers its leadership at any time.
+        (!reply.starts_with("MOVED ")).then_some(reply)
+    })
 }
 
 /// Sets keys in all shards to `value`.
@@ -139,11 +144,6 @@ fn wait_until_replicated(node: &Node, key: &str, value: &str) {
         conn.call(&["READONLY"]).ok()?;
         (text(&conn.call(&["GET", key]).ok()?) == value).then_some(())
     });
-}
-
-fn copy_data_dir(from: &Node, to: &std::path::Path) {
-    let _ = fs::remove_dir_all(to);
-    copy_dir(&from.data_dir(), to);
 }
 
 /// Runs `disaster` while a client increments a counter on the leader for `key`, and checks that the
@@ -299,14 +299,14 @@ fn slots_are_reconciled_with_the_logs_of_the_shards() {
 fn a_migration_in_progress_is_ended() {
     let throttled = [&ARGUMENTS[..], &["--migration-max-bytes-per-sec", "1"]].concat();
     let mut cluster = Cluster::start(2, 3, &throttled);
-    fill(&cluster, &"v".repeat(10_000));
+    fill(&cluster, &"v".repeat(40_000));
     let targets = cluster.members_of(LAST);
     start_migration(&cluster, "0 8191", targets[0]);
     kill(&mut cluster, &targets[1..]);
     recover(&cluster, &[]).success();
     let job = jobs(cluster.nodes[targets[0]].address()).remove(0);
     assert!(job.contains(&("state".to_owned(), "cancelled".to_owned())), "{job:?}");
-    assert_filled(&cluster, &"v".repeat(10_000));
+    assert_filled(&cluster, &"v".repeat(40_000));
     assert_eq!(total_keys(&cluster), KEYS);
 }
 

@@ -75,8 +75,10 @@ fn a_poison_command_is_skipped_on_all_replicas() {
         wait_until_replicated(node, &format!("{FIRST}before"), "1");
         wait_until_replicated(node, &format!("{FIRST}after"), "1");
     }
-    let events = cli(&["log", "events", &running_addresses(&cluster)[0]]).success();
-    assert!(events.contains("skips `quoris.abort`"), "{events}");
+    wait::until("the event is recorded", || {
+        let events = cli(&["log", "events", &running_addresses(&cluster)[0]]).stdout;
+        events.contains("skips `quoris.abort`").then_some(())
+    });
     wait::until("the archive can be replayed", || {
         let output = cli(&["backup", "verify", &backup, "--until", "0s", "--archive", &archive]);
         (output.code == Some(0)).then_some(())
