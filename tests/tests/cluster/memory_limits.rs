@@ -172,19 +172,20 @@ fn snapshot_of_a_full_shard_completes_while_every_key_changes() {
     let count = fill(leader);
     wait_for_key_count(&cluster, count);
     let save_count = |node: &Node| info::<u64>(node.address(), "rdb_saves").expect("it is running");
-    let expected: Vec<u64> = cluster.nodes.iter().map(|node| save_count(node) + 1).collect();
-    cluster.nodes.iter().for_each(|node| drop(query_text(node.address(), "BGSAVE")));
-    wait::until("all snapshots are complete", || {
-        pipeline(leader, (0..count).map(|number| format!("EXPIRE {{k}}{number} 9999")));
-        cluster
-            .nodes
-            .iter()
-            .map(save_count)
-            .zip(&expected)
-            .all(|(now, due)| now >= *due)
-            .then_some(())
-    });
+    // If this thread is delayed, the snapshots can complete before the first change.
     wait::until("a node logs the copy-on-write memory", || {
+        let expected: Vec<u64> = cluster.nodes.iter().map(|node| save_count(node) + 1).collect();
+        cluster.nodes.iter().for_each(|node| drop(query_text(node.address(), "BGSAVE")));
+        wait::until("all snapshots are complete", || {
+            pipeline(leader, (0..count).map(|number| format!("EXPIRE {{k}}{number} 9999")));
+            cluster
+                .nodes
+                .iter()
+                .map(save_count)
+                .zip(&expected)
+                .all(|(now, due)| now >= *due)
+                .then_some(())
+        });
         cluster.nodes.iter().any(|node| node.log().contains("copy-on-write")).then_some(())
     });
     wait_for_key_count(&cluster, count);

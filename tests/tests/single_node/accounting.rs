@@ -8,8 +8,8 @@ use quoris_tests::prerequisite::skip_unsupported;
 use quoris_tests::wait;
 
 use super::memory_limits::{
-    MB, assert_peak_is_within_limit, data_bytes, in_multi, oom_count, pipeline,
-    start_on_small_machine, start_prepared_on_small_machine, used_memory,
+    MB, assert_peak_is_within_limit, cache_arguments, data_bytes, in_multi, oom_count, pipeline,
+    start_on_small_machine, start_prepared_on_small_machine, used_memory, wait_for_event_log,
 };
 
 /// The allocator is the oracle. `<n>` is a counter, `<k>` a twentieth of it, and `<v>` a value.
@@ -29,9 +29,15 @@ fn counted_data_agrees_with_the_allocator_for_every_type() {
         ("XADD stream * field <v>", 100),
     ] {
         let node = Node::start(&["--appendfsync", "no"]);
+        wait_for_event_log(node.address());
         let template = template.replace("<v>", &"v".repeat(value_bytes));
+        let parts: Vec<&str> = template.split(['<', '>']).collect();
         let request = |n: usize| {
-            template.replace("<n>", &n.to_string()).replace("<k>", &(n / 20).to_string())
+            parts.iter().fold(String::new(), |line, part| match *part {
+                "n" => line + &n.to_string(),
+                "k" => line + &(n / 20).to_string(),
+                literal => line + literal,
+            })
         };
         let fill = |batches: std::ops::Range<usize>| {
             batches.for_each(|batch| {
@@ -53,9 +59,13 @@ fn a_container_of_128_mib_holds_60_mb_of_cache() {
     let Some(cgroup) = MemoryCgroup::create(128 * MB) else {
         return skip_unsupported("this process cannot create a memory cgroup");
     };
-    let arguments = ["--maxmemory", "96mb", "--maxmemory-policy", "allkeys-lru"];
+    let arguments = cache_arguments("96mb", "allkeys-lru", &[]);
     let mut node = Node::start_with_launcher(&["sh", "-c", &cgroup.launcher_script()], &arguments);
     node.wait_for_log("maxmemory is close to the process limit");
+    // If the event log opened before the first overhead sample, it counts twice for ten seconds.
+    wait::until("the overhead has settled", || {
+        info::<u64>(node.address(), "quoris_data_capacity").filter(|bytes| *bytes > 68 * MB)
+    });
     let value = "v".repeat(1000);
     for batch in 0..1000 {
         assert_eq!(
@@ -83,14 +93,7 @@ fn scripts_and_transactions_complete_in_a_full_cache() {
         in_multi((0..60).map(|n| format!("{} key{n}", eval(1, set)))).collect(),
         in_multi(["SETRANGE source 1000000 x".to_owned()].into_iter().chain(copies)).collect(),
     ] {
-        let node = Node::start(&[
-            "--maxmemory",
-            "64mb",
-            "--maxmemory-policy",
-            "allkeys-lru",
-            "--persistence",
-            "none",
-        ]);
+        let node = Node::start(&cache_arguments("64mb", "allkeys-lru", &["--persistence", "none"]));
         pipeline(&node, (0..70).map(|key| format!("SETRANGE old:{key} 1000000 x")));
         let replies = pipeline(&node, requests.clone());
         assert_eq!(oom_count(&replies), 0, "{:?}", requests.get(1).or(requests.first()));
@@ -253,14 +256,11 @@ fn buffers_of_another_node_in_the_process_do_not_reduce_the_room_for_data() {
     let host = start_prepared_on_small_machine(host, "");
     let other = (host.address().ip(), host.address().port() + 1).into();
     query_text(host.address(), "SETRANGE key 9999999 x");
-    let field = |name| wait::until("the other node answers", || info::<u64>(other, name));
-    // Overhead counts once it has lasted ten seconds.
+    wait_for_event_log(other);
+    // Overhead counts once it has lasted ten samples. A stall skips samples, but ends only one wait.
     let settled_capacity = || {
-        let end = field("uptime_in_seconds") + 15;
-        wait::until("the overhead has lasted", || {
-            (field("uptime_in_seconds") >= end).then_some(())
-        });
-        field("quoris_data_capacity")
+        (0..13).for_each(|_| assert_eq!(query(other, "BLPOP nothing 1").unwrap().as_error(), None));
+        info::<u64>(other, "quoris_data_capacity").unwrap()
     };
     let before = settled_capacity();
     let mut idle: Vec<_> =

@@ -8,11 +8,19 @@ use quoris_tests::program::python;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
+/// The admin server learns of a node shortly after that has started to serve clients.
+pub fn wait_until_ready(admin_port: u16) {
+    wait::until("the node is ready", || {
+        get(admin_port, "/readyz", "").starts_with("HTTP/1.1 200").then_some(())
+    });
+}
+
 #[test]
 fn prometheus_client_parses_metrics() {
     let admin_port = free_port();
     let node = Node::start(&["--admin-port", &admin_port.to_string()]);
     let port = node.address().port();
+    wait_until_ready(admin_port);
     for line in ["SET key value", "GET key", "GET none", "SET other value EX 1000", "GET"] {
         query(node.address(), line).expect("the server replies");
     }
@@ -55,9 +63,7 @@ fn leader_that_rejects_writes_is_neither_healthy_nor_ready() {
     let node = Node::start(&["--admin-port", &admin_port.to_string()]);
     let status = |path: &str| get(admin_port, path, "")[9..12].to_owned();
     let check = || cli(&["check", &node.address().to_string()]).code;
-    let wait_until_ready =
-        || wait::until("the node is ready", || (status("/readyz") == "200").then_some(()));
-    wait_until_ready();
+    wait_until_ready(admin_port);
     for (cause, remedy) in [
         ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0"),
         ("CLIENT PAUSE 600000 WRITE", "CLIENT UNPAUSE"),
@@ -68,8 +74,10 @@ fn leader_that_rejects_writes_is_neither_healthy_nor_ready() {
         assert_eq!(status("/readyz?exclude=topology&exclude=writes"), "200", "{cause}");
         assert_ne!(check(), Some(0), "{cause}");
         query(node.address(), remedy).expect("the server replies");
-        wait_until_ready();
-        assert_eq!(check(), Some(0), "{remedy}");
+        wait_until_ready(admin_port);
+        wait::until(&format!("the check passes after {remedy}"), || {
+            check().filter(|code| *code == 0)
+        });
     }
 }
 
@@ -79,8 +87,7 @@ fn only_health_checks_are_unauthenticated() {
     let node = Node::start(&["--admin-port", &admin_port.to_string()]);
     let port = node.address().port();
     let status = |path: &str, header: &str| get(admin_port, path, header)[..12].to_owned();
-    // The admin server learns of a node shortly after that has started to serve clients.
-    wait::until("the node is ready", || (status("/readyz", "") == "HTTP/1.1 200").then_some(()));
+    wait_until_ready(admin_port);
     let reply = query(node.address(), "CONFIG SET requirepass secret");
     assert_eq!(text(&reply.expect("the server replies")), "OK");
     assert_eq!(status("/metrics", ""), "HTTP/1.1 401");

@@ -4,15 +4,14 @@ use quoris_tests::client::{RespConnection, info, query_text, text};
 use quoris_tests::node::Node;
 
 use super::memory_limits::{
-    MB, PHYSICAL_KILOBYTES, assert_peak_is_within_limit, data_bytes, oom_count, pipeline,
-    set_physical_memory, start_on_small_machine, start_on_small_machine_with_preload,
+    MB, PHYSICAL_KILOBYTES, assert_peak_is_within_limit, cache_arguments, data_bytes, oom_count,
+    pipeline, set_physical_memory, start_on_small_machine, start_on_small_machine_with_preload,
 };
 
 #[test]
 fn a_cache_evicts_at_the_advised_maxmemory_and_warns_above_it() {
     const WARNING: &str = "maxmemory is close to the process limit";
-    let node =
-        start_on_small_machine(&["--maxmemory", "92mb", "--maxmemory-policy", "allkeys-lru"]);
+    let node = start_on_small_machine(&cache_arguments("92mb", "allkeys-lru", &[]));
     for batch in 0..200 {
         let set = |key| format!("SETRANGE {batch}:{key} 1000 x");
         assert_eq!(oom_count(&pipeline(&node, (0..1000).map(set))), 0);
@@ -25,11 +24,12 @@ fn a_cache_evicts_at_the_advised_maxmemory_and_warns_above_it() {
 #[test]
 fn a_cache_keeps_accepting_writes_when_fragmentation_fills_the_process() {
     for maxmemory in ["92mb", "1gb"] {
-        let policy = ["--maxmemory", maxmemory, "--maxmemory-policy", "allkeys-random"];
-        let node = start_on_small_machine(&[&policy[..], &["--appendfsync", "no"]].concat());
+        let arguments = cache_arguments(maxmemory, "allkeys-random", &["--appendfsync", "no"]);
+        let node = start_on_small_machine(&arguments);
         // The few remaining values of each size keep its pages from being reused for the next.
+        // `SETRANGE` allocates twice the length, so each size takes at least 120 MB.
         for bytes in [200, 700, 2000] {
-            for batch in 0..120 {
+            for batch in 0..60 {
                 let set = |key| format!("SETRANGE {bytes}:{batch}:{key} {bytes} x");
                 let replies = pipeline(&node, (0..1_000_000 / bytes).map(set));
                 assert_eq!(oom_count(&replies), 0, "{maxmemory}: batch {batch} of size {bytes}");
@@ -43,7 +43,7 @@ fn a_cache_keeps_accepting_writes_when_fragmentation_fills_the_process() {
 
 #[test]
 fn a_cache_evicts_when_a_measurement_between_two_writes_finds_the_process_full() {
-    let node = start_on_small_machine(&["--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru"]);
+    let node = start_on_small_machine(&cache_arguments("1gb", "allkeys-lru", &[]));
     for round in 0..5 {
         set_physical_memory(&node, 2 * PHYSICAL_KILOBYTES);
         let set = |key| format!("SETRANGE {round}:{key} 100000 x");
@@ -70,7 +70,7 @@ ssize_t pwrite64(int fd, const void *bytes, size_t len, off_t offset) {
 
 #[test]
 fn keys_that_are_evicted_during_a_slow_snapshot_do_not_fill_the_process() {
-    let policy = ["--maxmemory", "92mb", "--maxmemory-policy", "allkeys-lru"];
+    let policy = cache_arguments("92mb", "allkeys-lru", &[]);
     let node = start_on_small_machine_with_preload(&policy, STALLED_SNAPSHOT_PRELOAD);
     for key in 0..600 {
         if key == 300 {
@@ -83,11 +83,8 @@ fn keys_that_are_evicted_during_a_slow_snapshot_do_not_fill_the_process() {
 
 #[test]
 fn eviction_keeps_up_when_large_values_replace_small_ones() {
-    let policy = ["--maxmemory", "40mb", "--maxmemory-policy", "allkeys-lru"];
-    let node = Node::start(&[&policy[..], &["--persistence", "none"]].concat());
-    for batch in 0..100 {
-        pipeline(&node, (0..5000).map(|key| format!("SET {{slot}}{batch}:{key} {key:050}")));
-    }
+    let node = start_cache("40mb", "allkeys-lru");
+    add_keys(&node, "{slot}", 500_000, &"v".repeat(50));
     let (mut conn, value) = (RespConnection::connect(node.address()).unwrap(), "v".repeat(1 << 19));
     for key in 0..200 {
         assert_eq!(text(&conn.call(&["SET", &format!("{{slot}}{key}"), &value]).unwrap()), "OK");
@@ -98,7 +95,7 @@ fn eviction_keeps_up_when_large_values_replace_small_ones() {
 #[test]
 fn overwriting_a_large_hash_during_snapshots_neither_evicts_nor_fails() {
     for policy in ["allkeys-lru", "noeviction"] {
-        let node = Node::start(&["--maxmemory", "64mb", "--maxmemory-policy", policy]);
+        let node = Node::start(&cache_arguments("64mb", policy, &["--appendfsync", "no"]));
         let (mut conn, value) =
             (RespConnection::connect(node.address()).unwrap(), "v".repeat(4000));
         // Fields that are far apart, so that each request copies many shared parts.
@@ -117,18 +114,23 @@ fn overwriting_a_large_hash_during_snapshots_neither_evicts_nor_fails() {
     }
 }
 
-/// The long node timeout lets a write wait for memory on a slow machine.
 fn start_cache(maxmemory: &str, policy: &str) -> Node {
-    let limit = ["--maxmemory", maxmemory, "--maxmemory-policy", policy];
-    let options = ["--persistence", "none", "--cluster-node-timeout", "30000"];
-    Node::start(&[limit, options].concat())
+    Node::start(&cache_arguments(maxmemory, policy, &["--persistence", "none"]))
+}
+
+/// Stores `count` keys, which must be a multiple of 5,000.
+fn add_keys(node: &Node, prefix: &str, count: usize, value: &str) {
+    let suffixes = (0..500).map(|key| format!("{key} {value}"));
+    let parts: Vec<String> = ["MSET".to_owned()].into_iter().chain(suffixes).collect();
+    for first in (0..count / 500).step_by(10) {
+        let requests = (first..first + 10).map(|batch| parts.join(&format!(" {prefix}{batch}:")));
+        pipeline(node, requests).iter().for_each(|reply| assert_eq!(text(reply), "OK"));
+    }
 }
 
 fn start_with_small_keys(maxmemory: &str, policy: &str) -> Node {
     let node = start_cache(maxmemory, policy);
-    for batch in 0..100 {
-        pipeline(&node, (0..5000).map(|key| format!("SET {batch}:{key} 1")));
-    }
+    add_keys(&node, "", 500_000, "1");
     node
 }
 
@@ -146,10 +148,8 @@ fn a_large_write_is_followed_by_short_eviction_steps() {
 
 #[test]
 fn scripts_wait_while_large_values_replace_small_ones() {
-    let node = start_with_small_keys("100mb", "allkeys-lru");
-    for batch in 100..360 {
-        pipeline(&node, (0..5000).map(|key| format!("SET {batch}:{key} 1")));
-    }
+    let node = start_cache("100mb", "allkeys-lru");
+    add_keys(&node, "", 1_800_000, "1");
     let mut conn = RespConnection::connect(node.address()).unwrap();
     let script = "return redis.call('SET', KEYS[1], string.rep(ARGV[1], 1024))";
     let part = "v".repeat(4 << 10);

@@ -51,7 +51,12 @@ fn candidate_values(redis: &mut RespConnection, name: &str) -> Vec<String> {
         "A g $ l s h z x e K E t m d n o c a S T I V KEA KEmnocSTIVagd g$lshzxetda"
             .clone_into(&mut values);
     }
-    values.split(' ').map(str::to_owned).collect()
+    // An idle timeout of one second could close the test's connections.
+    values
+        .split(' ')
+        .filter(|value| (name, *value) != ("timeout", "1"))
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]

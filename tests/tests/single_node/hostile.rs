@@ -20,6 +20,8 @@ use quoris_tests::subprocess::run;
 use quoris_tests::{http, wait};
 use serde_json::json;
 
+use super::admin::wait_until_ready;
+
 const PASSWORD: &str = "hunter2";
 
 /// Limits a node's file descriptors. The user namespace keeps root from raising the limit. Where
@@ -53,9 +55,7 @@ impl Target {
         );
         node.set_arguments(&[&flags.split(' ').collect::<Vec<_>>(), arguments].concat());
         node.restart();
-        wait::until("the node is ready", || {
-            http::get(admin_port, "/readyz", "").starts_with("HTTP/1.1 200").then_some(())
-        });
+        wait_until_ready(admin_port);
         Target { node, admin_port, tls_port }
     }
 
@@ -175,6 +175,7 @@ fn a_foreign_host_name_needs_a_real_password_on_every_route() {
     let flags =
         ["--admin-port", &admin_port.to_string(), "--cluster-announce-hostname", "db.example"];
     let node = Node::start(&flags);
+    wait_until_ready(admin_port);
     let foreign_host = "Host: evil.example\r\n";
     let login = |headers: &str, body| http::post_api(admin_port, "login", headers, &body);
     let metrics = |headers: &str| http::get(admin_port, "/metrics", headers)[9..12].to_owned();

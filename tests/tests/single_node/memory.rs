@@ -43,9 +43,9 @@ fn active_defrag_reduces_fragmentation() {
     assert!(fragmented_bytes > 25_000_000, "{fragmented_bytes}");
     assert_eq!(query_text(node.address(), "CONFIG SET activedefrag yes"), "OK");
     wait::until("all keys are defragmented", || {
-        (info_field(&node, "active_defrag_hits") >= 10_000).then_some(())
+        let is_compact = info_field(&node, "allocator_frag_bytes") < fragmented_bytes / 4;
+        (is_compact && info_field(&node, "active_defrag_hits") >= 10_000).then_some(())
     });
-    assert!(info_field(&node, "allocator_frag_bytes") < fragmented_bytes / 4);
     assert_eq!(query_text(node.address(), "DEBUG DIGEST"), digest);
 }
 

@@ -9,8 +9,8 @@ use quoris_tests::node::Node;
 use quoris_tests::wait;
 
 use super::memory_limits::{
-    OOM, in_multi, oom_count, pipeline, restart_and_check_key_count, start_with_memory_limit,
-    status_kilobytes,
+    OOM, cache_arguments, in_multi, oom_count, pipeline, restart_and_check_key_count,
+    start_with_memory_limit, status_kilobytes,
 };
 
 /// Asserts that the node has never mapped more than 7/8 of its address space limit.
@@ -110,7 +110,7 @@ fn replies_of_pipelined_scripts_stay_within_process_memory_limit() {
 
 #[test]
 fn eviction_frees_memory_for_the_scripts_of_many_clients() {
-    let node = Node::start(&["--maxmemory", "20mb", "--maxmemory-policy", "allkeys-lru"]);
+    let node = Node::start(&cache_arguments("20mb", "allkeys-lru", &[]));
     let request = |client, n| {
         format!("EVAL \"return redis.call('setrange', KEYS[1], 200000, 'x')\" 1 {client}:{n}")
     };

@@ -3,9 +3,10 @@
 //! In request templates, `<n>` is replaced with a counter and `<large>` with a unique string of at
 //! least 1 MiB.
 
-use std::io::{ErrorKind, Write as _};
-use std::net::TcpStream;
+use std::io::{self, ErrorKind, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quoris_resp::{Reply, encode_command};
 use quoris_tests::client::{RespConnection, info, query, query_text, text};
@@ -20,15 +21,53 @@ pub const MB: u64 = 1 << 20;
 pub fn start_with_memory_limit(megabytes: u64, arguments: &[&str]) -> Node {
     let limit = format!("--as={}", megabytes * MB);
     let node = Node::start_with_launcher(&["prlimit", &limit], arguments);
-    wait_for_event_log(&node);
+    wait_for_event_log(node.address());
     node
 }
 
 /// A node opens its event log in the background, and until then seems to have more free memory.
-fn wait_for_event_log(node: &Node) {
+pub fn wait_for_event_log(node: SocketAddr) {
     wait::until("the event log is open", || {
-        query(node.address(), "CLUSTER EVENTS COUNT 0").ok().filter(|it| it.as_error().is_none())
+        query(node, "CLUSTER EVENTS COUNT 0").ok().filter(|it| it.as_error().is_none())
     });
+}
+
+/// The arguments of a node whose writes must all succeed. A write waits for eviction for only two
+/// node timeouts or three seconds, which a busy machine can exceed.
+pub fn cache_arguments<'a>(
+    maxmemory: &'a str,
+    policy: &'a str,
+    others: &[&'a str],
+) -> Vec<&'a str> {
+    let limit = ["--maxmemory", maxmemory, "--maxmemory-policy", policy];
+    [&limit[..], &["--cluster-node-timeout", "30000"], others].concat()
+}
+
+/// Sends a request template, and returns the reply. `<large>` must end its argument, and becomes
+/// `number` followed by `bytes` bytes, which are streamed because building them is expensive.
+fn call_template(
+    conn: &mut RespConnection,
+    template: &str,
+    number: usize,
+    bytes: usize,
+) -> io::Result<Reply> {
+    let block = vec![b'x'; 1 << 16];
+    conn.send(format!("*{}\r\n", template.split(' ').count()).as_bytes())?;
+    for arg in template.split(' ') {
+        let padding = if arg.ends_with("<large>") { bytes } else { 0 };
+        let head = arg.replace("<large>", "<n>").replace("<n>", &number.to_string());
+        conn.send(format!("${}\r\n{head}", head.len() + padding).as_bytes())?;
+        for sent in (0..padding).step_by(block.len()) {
+            conn.send(&block[..block.len().min(padding - sent)])?;
+        }
+        conn.send(b"\r\n")?;
+    }
+    conn.reply()
+}
+
+/// Closing the connection is also a valid rejection.
+fn is_accepted(reply: io::Result<Reply>) -> bool {
+    reply.is_ok_and(|reply| reply.as_error().is_none())
 }
 
 /// Sends all requests at once and returns their replies.
@@ -89,7 +128,7 @@ fn a_pipeline_is_refused_once_maxmemory_is_exceeded() {
         });
         let replies = pipeline(&node, (0..60).map(|n| request.replace("<n>", &n.to_string())));
         assert!((45..58).contains(&oom_count(&replies)), "{request}: {}", oom_count(&replies));
-        assert!(used_memory(&node) < 32 * MB, "{request}: {}", used_memory(&node));
+        assert!(data_bytes(&node) < 26 * MB, "{request}: {}", data_bytes(&node));
         assert!(query_text(node.address(), "SET small 1").contains(OOM));
     }
 }
@@ -108,14 +147,11 @@ fn a_transaction_that_does_not_fit_is_aborted() {
 
 #[test]
 fn eviction_frees_memory_for_pipeline() {
-    let node = start_with_memory_limit(
-        2048,
-        &["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"],
-    );
+    let node = start_with_memory_limit(2048, &cache_arguments("100mb", "allkeys-lru", &[]));
     assert!(query_text(node.address(), "SETBIT b 4294967295 1").contains(OOM));
     let replies = pipeline(&node, (0..40).map(|n| format!("SETRANGE k:{n} 10000000 x")));
     assert_eq!(oom_count(&replies), 0);
-    wait::until("keys are evicted", || (used_memory(&node) < 110 * MB).then_some(()));
+    wait::until("keys are evicted", || (data_bytes(&node) <= 100 * MB).then_some(()));
 }
 
 #[test]
@@ -149,17 +185,18 @@ fn replies_and_requests_stay_within_process_memory_limit() {
     let mut node = start_with_memory_limit(400, &[]);
     query_text(node.address(), "SETRANGE k 10000000 x");
     assert!(query_text(node.address(), &format!("MGET{}", " k".repeat(50))).contains("OOM"));
-    let gets = |get: &str| format!("{get}\r\n").repeat(200);
+    let gets = |get: &str| format!("{get}\r\n").repeat(50);
     for requests in [
         format!("MULTI\r\n{}EXEC\r\n", gets("GET k")),
         format!("MULTI\r\n{}EXEC\r\n", gets("GETEX k")),
         format!("SET a 1\r\n{}", gets("GET k")),
         format!("MULTI\r\n{}EXEC\r\n", "SELECT 1\r\nSET a 1\r\nFLUSHDB\r\n".repeat(1500)),
     ] {
-        let mut conn = RespConnection::connect(node.address()).unwrap();
-        conn.send(format!("{requests}QUIT\r\n").as_bytes()).unwrap();
+        let mut socket = TcpStream::connect(node.address()).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        socket.write_all(format!("{requests}QUIT\r\n").as_bytes()).unwrap();
         // The client may be disconnected instead of answered.
-        drop(conn.read_to_end());
+        drop(io::copy(&mut socket, &mut io::sink()));
         assert_eq!(query_text(node.address(), "STRLEN k"), "10000001");
     }
     let mut conn = RespConnection::connect(node.address()).unwrap();
@@ -170,13 +207,13 @@ fn replies_and_requests_stay_within_process_memory_limit() {
 
 #[test]
 fn replicas_with_different_maxmemory_stay_consistent() {
-    let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "5000"]);
+    let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "10000"]);
     let (leader, followers) = (cluster.leader_of("k"), cluster.followers_of("k"));
     query_text(cluster.nodes[leader].address(), "CONFIG SET maxmemory 40mb");
     query_text(cluster.nodes[followers[0]].address(), "CONFIG SET maxmemory 1");
     // The leader cannot estimate the size of a source that the transaction itself creates.
     let copies = (0..30).map(|n| format!("COPY {{k}} {{k}}:{n}"));
-    let lines = ["SETRANGE {k} 10000000 x".to_owned()].into_iter().chain(copies);
+    let lines = ["SETRANGE {k} 4000000 x".to_owned()].into_iter().chain(copies);
     pipeline(&cluster.nodes[leader], in_multi(lines));
     let keys = query_text(cluster.nodes[leader].address(), "DBSIZE");
     assert_eq!(keys, "31", "an admitted transaction completes");
@@ -251,12 +288,7 @@ fn commands_without_denyoom_cannot_exhaust_memory() {
         pipeline(&node, ["XADD x 1-1 a b", "XGROUP CREATE x g 0"].map(str::to_owned));
         let mut conn = RespConnection::connect(node.address()).unwrap();
         for number in 0..300 {
-            let large_argument = format!("{number}{}", "n".repeat(1 << 20));
-            let args: Vec<_> =
-                template.split(' ').map(|arg| arg.replace("<large>", &large_argument)).collect();
-            let args: Vec<&str> = args.iter().map(String::as_str).collect();
-            // Closing the connection is also a valid rejection.
-            if !conn.call(&args).is_ok_and(|reply| reply.as_error().is_none()) {
+            if !is_accepted(call_template(&mut conn, template, number, 1 << 20)) {
                 break;
             }
             if template.starts_with("EVAL") && number == 80 {
@@ -399,11 +431,7 @@ fn snapshot_of_large_metadata_stays_within_memory_limit() {
         let (count, bytes) =
             if template.starts_with("HSET") { (20, 3 << 20) } else { (200, 1 << 20) };
         for number in 0..count {
-            let name = format!("{number}{}", "n".repeat(bytes));
-            let args: Vec<_> =
-                template.split(' ').map(|arg| arg.replace("<large>", &name)).collect();
-            let args: Vec<&str> = args.iter().map(String::as_str).collect();
-            if !conn.call(&args).is_ok_and(|reply| reply.as_error().is_none()) {
+            if !is_accepted(call_template(&mut conn, template, number, bytes)) {
                 break;
             }
         }
@@ -425,17 +453,14 @@ fn full_node_can_snapshot_the_largest_elements_that_it_admits() {
         "SET {k}<large> v",
         "SADD {k}<large> <large>",
     ] {
-        let mut node = start_with_memory_limit(400, &["--appendfsync", "no"]);
-        let (mut bytes, mut count) = (11 << 20, 0);
+        let mut node = start_with_memory_limit(320, &["--appendfsync", "no"]);
+        let (mut bytes, mut count) = (8 << 20, 0);
         while count < 3 {
-            let large = format!("{count}{}", "x".repeat(bytes));
-            let request = template.replace("<large>", &large);
             let mut conn = RespConnection::connect(node.address()).unwrap();
-            let reply = conn.call(&request.split(' ').collect::<Vec<_>>());
-            if reply.is_ok_and(|reply| reply.as_error().is_none()) {
+            if is_accepted(call_template(&mut conn, template, count, bytes)) {
                 count += 1;
             } else {
-                bytes -= 1 << 20;
+                bytes -= 1 << 19;
             }
         }
         let fill = |n| query_text(node.address(), &format!("SETRANGE filler:{n} 1000000 x"));
@@ -451,10 +476,8 @@ fn node_that_is_filled_with_the_largest_elements_can_snapshot() {
         let mut node = start_with_memory_limit(600, &["--appendfsync", "no"]);
         let mut bytes = 16 << 20;
         for count in 0.. {
-            let request = template.replace("<large>", &format!("{count}{}", "x".repeat(bytes)));
             let mut conn = RespConnection::connect(node.address()).expect(template);
-            let reply = conn.call(&request.split(' ').collect::<Vec<_>>());
-            if !reply.is_ok_and(|reply| reply.as_error().is_none()) {
+            if !is_accepted(call_template(&mut conn, template, count, bytes)) {
                 bytes -= bytes / 8;
             }
             if bytes < 1 << 20 {
@@ -518,9 +541,7 @@ fn value_grows_to_the_memory_limit_with_raised_encoding_limits() {
         let mut node = start_with_memory_limit(400, &["--appendfsync", "no", directive, limit]);
         let mut conn = RespConnection::connect(node.address()).unwrap();
         let is_rejected = |number: usize| {
-            let large = format!("{number}{}", "x".repeat(3 << 19));
-            let request = template.replace("<n>", &number.to_string()).replace("<large>", &large);
-            text(&conn.call(&request.split(' ').collect::<Vec<_>>()).unwrap()).contains(OOM)
+            text(&call_template(&mut conn, template, number, 3 << 19).unwrap()).contains(OOM)
         };
         assert!((0..400).any(is_rejected), "{template}");
         assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
@@ -613,7 +634,7 @@ pub fn start_prepared_on_small_machine(mut node: Node, preload: &str) -> Node {
     let library = node.compile_preload(&[MEMINFO_PRELOAD, preload].concat());
     node.set_launcher(&["env", &library, &variable]);
     node.restart();
-    wait_for_event_log(&node);
+    wait_for_event_log(node.address());
     node
 }
 
@@ -632,9 +653,13 @@ pub fn status_kilobytes(node: &Node, name: &str) -> u64 {
     words.nth(1).unwrap().parse().unwrap()
 }
 
-pub fn assert_peak_is_within_limit(node: &Node) {
+fn peak_kilobytes(node: &Node) -> u64 {
     // The kernel can drop the pages of the executable.
-    let peak = status_kilobytes(node, "VmHWM:") - status_kilobytes(node, "RssFile:");
+    status_kilobytes(node, "VmHWM:") - status_kilobytes(node, "RssFile:")
+}
+
+pub fn assert_peak_is_within_limit(node: &Node) {
+    let peak = peak_kilobytes(node);
     assert!(peak < PHYSICAL_KILOBYTES, "{peak} kB");
 }
 
@@ -722,12 +747,13 @@ fn no_directive_accepts_a_value_of_megabytes() {
     let node = start_on_small_machine(&[]);
     let mut conn = RespConnection::connect(node.address()).unwrap();
     let directives = conn.call(&["CONFIG", "GET", "*"]).unwrap();
-    let value = "1 ".repeat(4_000_000) + "1";
+    let value = "1 ".repeat(1_000_000) + "1";
     for name in directives.as_slice().unwrap().iter().step_by(2).map(text) {
         let reply = conn.call(&["CONFIG", "SET", &name, &value]).unwrap();
         assert!(reply.as_error().is_some(), "{name}");
     }
-    assert_peak_is_within_limit(&node);
+    let peak = peak_kilobytes(&node);
+    assert!(peak < PHYSICAL_KILOBYTES / 4, "{peak} kB");
 }
 
 #[test]

@@ -50,7 +50,8 @@ fn propagate(master: &mut TcpStream, args: &[&str]) {
 #[test]
 fn replicates_master_and_keeps_data_after_promotion() {
     let user = ["--user", "copy", "on", ">pw", "+psync", "+replconf"];
-    let masters = Product::ALL.map(|product| Redis::start_product(product, &user));
+    let arguments = [&user[..], &["--repl-diskless-sync-delay", "0"]].concat();
+    let masters = Product::ALL.map(|product| Redis::start_product(product, &arguments));
     for master in masters.iter().map(Redis::address) {
         let mut node = Node::start(&["--masteruser", "copy", "--masterauth", "pw"]);
         let (replica, mut writes) = (node.address(), RandomWrites::new(7));

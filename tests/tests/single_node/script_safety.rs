@@ -9,7 +9,9 @@ use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::{seeds, wait};
 
-use super::memory_limits::{assert_peak_is_within_limit, start_on_small_machine};
+use super::memory_limits::{
+    assert_peak_is_within_limit, cache_arguments, start_on_small_machine, start_with_memory_limit,
+};
 
 /// Starts a node whose address space is limited, so that an unbounded allocation aborts it.
 fn start_memory_limited_node() -> Node {
@@ -123,7 +125,7 @@ fn pipelined_scripts_stop_at_maxmemory() {
 #[test]
 fn keys_are_evicted_between_pipelined_scripts() {
     for script in LARGE_WRITES {
-        let node = Node::start(&["--maxmemory", "40mb", "--maxmemory-policy", "allkeys-lru"]);
+        let node = Node::start(&cache_arguments("40mb", "allkeys-lru", &[]));
         assert_eq!(pipeline_large_writes(&node, script), PIPELINE_LENGTH, "{script}");
         // A write waits for the evictions that have been proposed.
         assert_eq!(query_text(node.address(), "SET k v"), "OK");
@@ -213,7 +215,8 @@ fn unpack_rejects_a_range_that_overflows() {
 #[test]
 fn library_functions_do_not_allocate_without_bound() {
     const SETUP: &str = "local s, t = ('x'):rep(1e7), {} for i = 1, 1000 do t[i] = s end ";
-    let node = start_memory_limited_node();
+    // A script may use a tenth of the free memory, and takes seconds to fill a larger limit.
+    let node = start_with_memory_limit(1000, &[]);
     assert_eq!(query_text(node.address(), "CONFIG SET script-time-limit 0"), "OK");
     for script in [
         "return string.gsub(('x'):rep(1e6), '.+', ('%0'):rep(1e5))".to_owned(),
@@ -301,11 +304,11 @@ fn library_functions_survive_boundary_arguments() {
         '', 'a', '2147483647', '\0', '%', '%0', '[', '(', '%b', '%99.99f', 'c0', 'i0', '!64i32', '\221',
         '[[', {}, {1, 2, 3}, {[2^31] = 1}, {{}}, true, cjson.null, type, function() end";
     let node = start_memory_limited_node();
-    assert_eq!(query_text(node.address(), "CONFIG SET script-time-limit 200"), "OK");
     let names = eval(&node, NAMES);
     let names: Vec<String> =
         names.as_slice().expect("the value is an array").iter().map(text).collect();
     assert!(names.len() > 100, "{names:?}");
+    assert_eq!(query_text(node.address(), "CONFIG SET script-time-limit 200"), "OK");
     for seed in seeds::range(1, 1) {
         // `insert` and `rep` do work in proportion to a numeric argument; other tests cover them.
         for name in names.iter().filter(|name| !["table.insert", "string.rep"].contains(&&***name))

@@ -73,8 +73,9 @@ fn pidfile_and_systemd_follow_the_process() {
 
 #[test]
 fn unix_socket_forwards_and_survives_a_crash() {
-    let mut cluster =
-        Cluster::start_gateways(3, &["--unixsocket", "socket", "--unixsocketperm", "770"]);
+    let socket = ["--unixsocket", "socket", "--unixsocketperm", "770"];
+    let timeouts = ["--cluster-node-timeout", "10000", "--standalone-timeout", "100000"];
+    let mut cluster = Cluster::start_gateways(3, &[socket, timeouts].concat());
     let follower = cluster.followers_of("k")[0];
     let node = &mut cluster.nodes[follower];
     let path = node.data_dir().join("socket");

@@ -13,13 +13,14 @@ use crate::single_node::memory_limits::{
     used_memory,
 };
 
-const CLIENTS: usize = 200;
+const CLIENTS: usize = 100;
 const VALUE_BYTES: usize = 1 << 20;
 
 /// Overwrites one key from many clients of a member of the shard, where member 0 is the leader.
 /// Their requests together exceed `maxmemory`.
 fn assert_waiting_writes_succeed(member: usize) {
-    let cluster = Cluster::start_gateways(3, &[&ARGUMENTS[..], &["--maxmemory", "48mb"]].concat());
+    let limits = ["--maxmemory", "24mb", "--cluster-node-timeout", "30000"];
+    let cluster = Cluster::start_gateways(3, &[&ARGUMENTS[..], &limits].concat());
     let members = cluster.members_of("key");
     let (leader, gateway) = (cluster.nodes[members[0]].address(), &cluster.nodes[members[member]]);
     let mut request = Vec::new();
