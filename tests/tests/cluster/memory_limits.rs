@@ -7,7 +7,8 @@ use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use crate::single_node::memory_limits::{
-    OOM, assert_peak_is_within_limit, pipeline, start_on_small_machine, start_with_memory_limit,
+    OOM, assert_peak_is_within_limit, pipeline, save, start_on_small_machine,
+    start_with_memory_limit,
 };
 
 /// Short logs, and a timeout that a slow machine does not reach.
@@ -199,11 +200,12 @@ fn full_follower_installs_a_snapshot() {
     let address = cluster.nodes[leader].address();
     query_text(address, &format!("DEL {{k}}{count} {{k}}{}", count + 1));
     wait_for_key_count(&cluster, count);
-    assert_eq!(query_text(cluster.nodes[follower].address(), "SAVE"), "OK");
+    assert_eq!(save(&cluster.nodes[follower]), "OK");
     cluster.nodes[follower].kill();
     // The second snapshot purges the log even though the follower still needs it.
-    for request in ["DEL {k}0", "SAVE", "DEL {k}1", "SAVE"] {
+    for request in ["DEL {k}0", "DEL {k}1"] {
         query_text(address, request);
+        save(&cluster.nodes[leader]);
     }
     cluster.nodes[follower].restart();
     wait_for_key_count(&cluster, count - 2);

@@ -94,6 +94,13 @@ pub fn used_memory(node: &Node) -> u64 {
     info(node.address(), "used_memory").unwrap()
 }
 
+/// Returns the reply to `SAVE`, which on a full node can take longer than the client's timeout.
+pub fn save(node: &Node) -> String {
+    let mut conn = RespConnection::connect(node.address()).unwrap();
+    conn.send(b"SAVE\r\n").unwrap();
+    text(&wait::until("SAVE is answered", || conn.try_reply().unwrap()))
+}
+
 /// Restarts a node and checks that it has the same keys.
 pub fn restart_and_check_key_count(node: &mut Node) {
     let keys = query_text(node.address(), "DBSIZE");
@@ -435,7 +442,7 @@ fn snapshot_of_large_metadata_stays_within_memory_limit() {
                 break;
             }
         }
-        assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
+        assert_eq!(save(&node), "OK", "{template}");
         restart_and_check_key_count(&mut node);
     }
 }
@@ -465,7 +472,7 @@ fn full_node_can_snapshot_the_largest_elements_that_it_admits() {
         }
         let fill = |n| query_text(node.address(), &format!("SETRANGE filler:{n} 1000000 x"));
         assert!((0..400).any(|n| fill(n).contains(OOM)), "{template}");
-        assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
+        assert_eq!(save(&node), "OK", "{template}");
         restart_and_check_key_count(&mut node);
     }
 }
@@ -485,7 +492,7 @@ fn node_that_is_filled_with_the_largest_elements_can_snapshot() {
             }
         }
         for _ in 0..2 {
-            assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
+            assert_eq!(save(&node), "OK", "{template}");
             restart_and_check_key_count(&mut node);
         }
     }
@@ -518,16 +525,14 @@ fn snapshot_of_an_oversized_element_fails_on_a_full_node_until_memory_is_freed()
         }
         let fill = |n| query_text(node.address(), &format!("SETRANGE filler:{n} 1000000 x"));
         let count = (0..600).position(|n| fill(n).contains(OOM)).expect("the node fills up");
-        assert!(query_text(node.address(), "SAVE").contains("ERR"));
+        assert!(save(&node).contains("ERR"));
         for request in ["DEBUG DIGEST", "DEBUG DIGEST-VALUE k", "DEBUG OBJECT k"] {
             assert!(query_text(node.address(), request).contains(OOM), "{request}");
         }
         node.wait_for_log("too little free memory to encode");
         restart_and_check_key_count(&mut node);
         pipeline(&node, (0..count).map(|n| format!("DEL filler:{n}")));
-        wait::until("a snapshot succeeds", || {
-            (query_text(node.address(), "SAVE") == "OK").then_some(())
-        });
+        wait::until("a snapshot succeeds", || (save(&node) == "OK").then_some(()));
     }
 }
 
@@ -544,7 +549,7 @@ fn value_grows_to_the_memory_limit_with_raised_encoding_limits() {
             text(&call_template(&mut conn, template, number, 3 << 19).unwrap()).contains(OOM)
         };
         assert!((0..400).any(is_rejected), "{template}");
-        assert_eq!(query_text(node.address(), "SAVE"), "OK", "{template}");
+        assert_eq!(save(&node), "OK", "{template}");
         restart_and_check_key_count(&mut node);
     }
 }
