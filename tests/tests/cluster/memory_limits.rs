@@ -7,7 +7,8 @@ use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use crate::single_node::memory_limits::{
-    OOM, assert_peak_is_within_limit, pipeline, start_on_small_machine, start_with_memory_limit,
+    OOM, assert_peak_is_within_limit, pipeline, save, start_on_small_machine,
+    start_with_memory_limit,
 };
 
 /// Short logs, and a timeout that a slow machine does not reach.
@@ -172,19 +173,20 @@ fn snapshot_of_a_full_shard_completes_while_every_key_changes() {
     let count = fill(leader);
     wait_for_key_count(&cluster, count);
     let save_count = |node: &Node| info::<u64>(node.address(), "rdb_saves").expect("it is running");
-    let expected: Vec<u64> = cluster.nodes.iter().map(|node| save_count(node) + 1).collect();
-    cluster.nodes.iter().for_each(|node| drop(query_text(node.address(), "BGSAVE")));
-    wait::until("all snapshots are complete", || {
-        pipeline(leader, (0..count).map(|number| format!("EXPIRE {{k}}{number} 9999")));
-        cluster
-            .nodes
-            .iter()
-            .map(save_count)
-            .zip(&expected)
-            .all(|(now, due)| now >= *due)
-            .then_some(())
-    });
+    // If this thread is delayed, the snapshots can complete before the first change.
     wait::until("a node logs the copy-on-write memory", || {
+        let expected: Vec<u64> = cluster.nodes.iter().map(|node| save_count(node) + 1).collect();
+        cluster.nodes.iter().for_each(|node| drop(query_text(node.address(), "BGSAVE")));
+        wait::until("all snapshots are complete", || {
+            pipeline(leader, (0..count).map(|number| format!("EXPIRE {{k}}{number} 9999")));
+            cluster
+                .nodes
+                .iter()
+                .map(save_count)
+                .zip(&expected)
+                .all(|(now, due)| now >= *due)
+                .then_some(())
+        });
         cluster.nodes.iter().any(|node| node.log().contains("copy-on-write")).then_some(())
     });
     wait_for_key_count(&cluster, count);
@@ -198,11 +200,12 @@ fn full_follower_installs_a_snapshot() {
     let address = cluster.nodes[leader].address();
     query_text(address, &format!("DEL {{k}}{count} {{k}}{}", count + 1));
     wait_for_key_count(&cluster, count);
-    assert_eq!(query_text(cluster.nodes[follower].address(), "SAVE"), "OK");
+    assert_eq!(save(&cluster.nodes[follower]), "OK");
     cluster.nodes[follower].kill();
     // The second snapshot purges the log even though the follower still needs it.
-    for request in ["DEL {k}0", "SAVE", "DEL {k}1", "SAVE"] {
+    for request in ["DEL {k}0", "DEL {k}1"] {
         query_text(address, request);
+        save(&cluster.nodes[leader]);
     }
     cluster.nodes[follower].restart();
     wait_for_key_count(&cluster, count - 2);
