@@ -12,6 +12,8 @@ use super::scenario::Step;
 
 /// High enough that only a real failure reaches it.
 const POLLS_MAX: usize = 100_000;
+/// Its reply shows that all earlier writes have been applied.
+const BARRIER: [&str; 3] = ["SET", "control", "x"];
 /// An argument with this prefix is replaced by the SHA1 digest of the rest.
 const DIGEST_PREFIX: &[u8] = b"sha1 of ";
 /// The kinds of push messages, which are not replies.
@@ -133,12 +135,9 @@ impl Harness {
         digest
     }
 
-    /// Waits for quiescence. Two writes through the log ensure that the step's writes and their
-    /// follow-up effects have been applied.
     fn wait_until_quiescent(&mut self, step: &Step) {
-        for _ in 0..2 {
-            self.control.call(&["SET", "control", "x"]).expect("the server replies");
-        }
+        self.call(&BARRIER);
+        self.drain();
         // Each poll is a round trip, so no sleep is needed.
         let is_quiescent = (0..POLLS_MAX).any(|_| self.is_quiescent());
         let received = &self.received[step.connection];
@@ -150,7 +149,11 @@ impl Harness {
         );
     }
 
+    /// The server is quiescent if no connection receives anything during a write through the log,
+    /// and those that lack a reply are blocked. A reply that arrives later than that write may be
+    /// followed by messages and replies to other connections.
     fn is_quiescent(&mut self) -> bool {
+        self.call(&BARRIER);
         let info = text(&self.call(&["INFO", "clients"]));
         let (_, rest) = info.split_once("blocked_clients:").expect("INFO has blocked_clients");
         let blocked = rest.lines().next().expect("the field has a value").parse::<usize>();
@@ -160,15 +163,24 @@ impl Harness {
             flags.is_some_and(|flags| flags.contains('b')) && !client.contains(" cmd=flush")
         };
         let listed = text(&self.call(&["CLIENT", "LIST"])).lines().filter(is_blocked).count();
+        let has_received = self.drain();
+        let waiting =
+            self.connections.iter().filter(|connection| connection.pending_replies > 0).count();
+        !has_received && blocked == Ok(waiting) && listed == waiting
+    }
+
+    /// Reads from all connections and replaces closed ones. Returns whether anything has arrived.
+    fn drain(&mut self) -> bool {
+        let mut has_received = false;
         for (connection, received) in self.connections.iter_mut().zip(&mut self.received) {
+            let previous_len = received.len();
             if !connection.drain(received) {
                 received.extend(b"(closed)");
                 *connection = Connection::open(self.address);
             }
+            has_received |= received.len() > previous_len;
         }
-        let waiting =
-            self.connections.iter().filter(|connection| connection.pending_replies > 0).count();
-        blocked == Ok(waiting) && listed == waiting
+        has_received
     }
 
     /// Dumps all keys with their types, expiration times and contents.

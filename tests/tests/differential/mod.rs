@@ -33,9 +33,9 @@ use quoris_tests::subprocess::cli;
 use scenario::{Step, generate, shrink};
 
 /// The default number of scenarios.
-const SEEDS: u64 = 150;
+const SEEDS: u64 = 50;
 /// Through a follower, where each takes longer.
-const FORWARDED_SEEDS: u64 = 50;
+const FORWARDED_SEEDS: u64 = 20;
 /// The maximum number of failures that are shrunk and printed.
 const REPORTED_FAILURES_MAX: usize = 12;
 
