@@ -208,6 +208,10 @@ fn full_disk_stops_acknowledging_writes() {
     let data = node.data_dir();
     node.set_launcher(&["unshare", "-m", "sh", "-c", SMALL_DISK, path_text(&data)]);
     node.restart();
+    // The shard's log must be the first to find the disk full.
+    wait::until("the topology group has a leader", || {
+        query(node.address(), "ACL SETUSER app").ok().filter(|reply| text(reply) == "OK")
+    });
     let value = "v".repeat(1 << 20);
     let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
     let first_failure =

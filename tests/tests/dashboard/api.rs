@@ -5,9 +5,9 @@ use std::net::TcpListener;
 
 use quoris_tests::client::query;
 use quoris_tests::cluster::Cluster;
-use quoris_tests::http;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
+use quoris_tests::{http, wait};
 use serde_json::{Value, json};
 
 /// Starts a node and returns it with its admin port.
@@ -109,8 +109,10 @@ fn api_connects_only_to_cluster_members() {
     assert!(outsider.accept().is_err(), "the API connected to a non-member");
 
     // The API reports the same status as `cluster-cli status --json`.
-    let (status, report) = http::post_api(admin_port, "status", &session, &json!({}));
-    assert_eq!((status, &report["state"]), (200, &json!("ok")), "{report}");
+    let report = wait::until("the API reports a healthy cluster", || {
+        let (status, report) = http::post_api(admin_port, "status", &session, &json!({}));
+        (status == 200 && report["state"] == "ok").then_some(report)
+    });
     let shards = report["shards"].as_array().expect("the report has a list of shards");
     let reported_nodes = shards
         .iter()

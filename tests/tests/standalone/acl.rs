@@ -139,7 +139,7 @@ fn deleted_user_cannot_administer_a_lagging_node() {
     operator.wait_for("AUTH master", "OK");
     node.signal("-STOP");
     shard.proxies[shard.gateway].set_blocked(true);
-    wait::until("the user is deleted", || admin.call("ACL DELUSER app").parse::<u8>().ok());
+    admin.revoke("ACL DELUSER app");
     attackers.iter_mut().for_each(|(client, attack)| client.send(attack));
     node.signal("-CONT");
     for (client, attack) in &mut attackers {
@@ -164,7 +164,7 @@ fn login(node: &Node, command: &str) -> Client {
 }
 
 fn start_with_users(shards: usize, nodes_per_shard: usize) -> (Cluster, usize) {
-    let cluster = Cluster::start(shards, nodes_per_shard, &[]);
+    let cluster = Cluster::start(shards, nodes_per_shard, &["--cluster-node-timeout", "1000"]);
     let leader = cluster.leader_of("key");
     let mut admin = Client::connect(cluster.nodes[leader].address());
     for command in

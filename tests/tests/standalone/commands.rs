@@ -81,7 +81,7 @@ fn lagging_gateway_does_not_serve_revoked_users() {
         blocked.send("BLPOP queue 0");
         shard.wait_for_field("blocked_clients", 1);
         gateway.signal("-STOP");
-        admin.call(revocation);
+        admin.revoke(revocation);
         assert_eq!(admin.call("RPUSH queue job"), "1");
         writer.send("SET denied 1; SET kept 1");
         gateway.signal("-CONT");
@@ -123,9 +123,7 @@ fn revoked_users_cannot_change_users_through_a_lagging_node() {
         client.wait_for("AUTH app secret", "OK");
         client.wait_for("ACL GETUSER intruder", "nil");
         gateway.signal("-STOP");
-        quoris_tests::wait::until("the user is revoked", || {
-            matches!(&*admin.call(revocation), "OK" | "0" | "1").then_some(())
-        });
+        admin.revoke(revocation);
         client.send(attack);
         gateway.signal("-CONT");
         // The node may close the connection before it reads the command.
@@ -159,6 +157,7 @@ fn subscribers_get_messages_and_notifications_from_other_nodes() {
     let shard = Shard::start(&["--notify-keyspace-events", "E$"]);
     let (mut subscriber, mut other) = (shard.connect(), shard.connect_to(shard.leader));
     subscriber.call("SUBSCRIBE news; SUBSCRIBE __keyevent@0__:set");
+    other.wait_for("PUBSUB NUMSUB news", "[news 1]");
     other.call("PUBLISH news hello");
     assert_eq!(subscriber.read(1), "[message news hello]");
     other.call("SET key 1");

@@ -191,9 +191,10 @@ fn messages_of_scripts_and_transactions_come_from_the_log() {
     let shard = &mut Shard::start(&[]);
     let mut subscriber = shard.connect();
     subscriber.call("SUBSCRIBE news");
+    let mut publisher = shard.connect_to(shard.leader);
+    publisher.wait_for("PUBSUB NUMSUB news", "[news 1]");
     shard.connect_to_leader().call("PUBLISH news plain");
     assert_eq!(subscriber.read(1), "[message news plain]");
-    let mut publisher = shard.connect_to(shard.leader);
     publisher.call("EVAL \"redis.call('PUBLISH', 'news', 'script')\" 0");
     publisher.call("MULTI; SET a 1; PUBLISH news transaction; EXEC");
     shard.kill_leader();

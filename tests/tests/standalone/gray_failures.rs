@@ -1,5 +1,4 @@
-//! A node that cannot do its job gives up leadership, readiness and clients. The nodes have their
-//! default timeouts.
+//! A node that cannot do its job gives up leadership, readiness and clients.
 
 use std::sync::atomic::AtomicBool;
 use std::thread;
@@ -16,6 +15,10 @@ use quoris_tests::{http, wait};
 use super::Client;
 use super::outages::{StopGuard, repeat};
 use super::sentinel::{master_of, start_sentinels};
+
+/// This is the longest node timeout that keeps the default limits for a hung disk and a missing
+/// leader.
+const TIMEOUTS: [&str; 4] = ["--cluster-node-timeout", "1000", "--standalone-timeout", "100000"];
 
 /// One shard of three gateways.
 struct Gateways {
@@ -53,7 +56,7 @@ impl Gateways {
 }
 
 fn start_node(arguments: &[&str]) -> Node {
-    let mut node = Node::prepare(&[], arguments);
+    let mut node = Node::prepare(&[], &[&TIMEOUTS[..], arguments].concat());
     node.enable_standalone_port();
     GrayFault::install(&mut node);
     node.restart();
@@ -90,7 +93,9 @@ fn leader_whose_syncs_hang_gives_up_leadership_and_clients() {
     idle.assert_closed();
 
     GrayFault::Sync.end(node);
-    gateways.wait_for_probe(leader, "/readyz", ": ready");
+    for path in ["/readyz", "/readyz/standalone"] {
+        gateways.wait_for_probe(leader, path, ": ready");
+    }
     assert_eq!(gateways.connect(leader).call("DBSIZE"), "201");
 }
 
@@ -139,7 +144,7 @@ fn follower_stops_accepting_entries_that_it_cannot_sync() {
 
 #[test]
 fn slow_disks_on_all_nodes_move_neither_leadership_nor_clients() {
-    let gateways = Gateways::start(&["--standalone-timeout", "100000"]);
+    let gateways = Gateways::start(&[]);
     let (cluster, leader) = (&gateways.cluster, gateways.cluster.leader_of("key"));
     let mut client = gateways.connect((leader + 1) % 3);
     for (index, node) in cluster.nodes.iter().enumerate() {
@@ -212,7 +217,8 @@ fn failover_and_restart_need_no_resolver() {
     let cluster = &mut gateways.cluster;
     for (index, node) in cluster.nodes.iter_mut().enumerate() {
         node.kill();
-        node.set_arguments(&["--cluster-announce-ip", &format!("node{index}.test")]);
+        let announced = ["--cluster-announce-ip", &format!("node{index}.test")];
+        node.set_arguments(&[&TIMEOUTS[..], &announced].concat());
         node.restart();
     }
     for node in &cluster.nodes {

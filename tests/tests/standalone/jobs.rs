@@ -12,7 +12,7 @@ use quoris_tests::node::Node;
 use quoris_tests::wait;
 
 use super::outages::StopGuard;
-use super::{Client, Shard};
+use super::{ARGUMENTS, Client, Shard, shards};
 
 /// Every blocking command that consumes. Each takes one job.
 const POPS: [&str; 9] = [
@@ -88,7 +88,7 @@ fn received(workers: &mut [Client]) -> usize {
 #[test]
 fn graceful_stop_loses_no_job() {
     let rounds = std::env::var("RESTART_ROUNDS").map_or(4, |it| it.parse().expect("a number"));
-    let mut cluster = Cluster::start_gateways(3, &super::ARGUMENTS);
+    let mut cluster = Cluster::start_gateways(3, &ARGUMENTS);
     for round in 0..rounds {
         let (members, is_leader) = (cluster.members_of("a"), round % 2 == 1);
         let mut producer = Producer::start(cluster.nodes[members[2]].standalone_address());
@@ -159,14 +159,14 @@ fn assert_pops_are_suspended(gateway: &Node, other: &Node) {
 
 #[test]
 fn nothing_is_popped_for_a_silent_follower_until_it_returns() {
-    let cluster = Cluster::start_gateways(3, &[]);
+    let cluster = Cluster::start_gateways(3, &ARGUMENTS);
     let followers = cluster.followers_of("a");
     assert_pops_are_suspended(&cluster.nodes[followers[0]], &cluster.nodes[followers[1]]);
 }
 
 #[test]
 fn nothing_is_popped_for_a_silent_gateway_of_another_shard() {
-    let cluster = Cluster::bootstrap(2, [(); 2].map(|()| Node::start_gateway(&[])).into());
+    let cluster = shards::start(2, 1, &[]);
     let leader = cluster.leader_of("a");
     let (leader, gateway) = (&cluster.nodes[leader], &cluster.nodes[1 - leader]);
     assert_pops_are_suspended(gateway, leader);

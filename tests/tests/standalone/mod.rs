@@ -32,6 +32,14 @@ use quoris_tests::wait;
 const ARGUMENTS: [&str; 6] =
     ["--cluster-node-timeout", "2000", "--standalone-timeout", "100000", "--appendfsync", "no"];
 
+/// Waits until every node has a session with the leader of every shard.
+fn wait_for_gateways(cluster: &Cluster) {
+    for address in cluster.addresses() {
+        let is_connected = || info(address, "quoris_forwarding_connected") == Some(1);
+        wait::until("the gateway reaches every shard", || is_connected().then_some(()));
+    }
+}
+
 /// One shard of three nodes, whose cluster bus is reached through proxies.
 struct Shard {
     cluster: Cluster,
@@ -53,10 +61,10 @@ impl Shard {
         };
         let (proxies, nodes) = (0..3).map(start_node).unzip();
         let cluster = Cluster::bootstrap(1, nodes);
+        wait_for_gateways(&cluster);
         let members = cluster.members_of("key");
         let shard = Shard { cluster, proxies, leader: members[0], gateway: members[1] };
         shard.proxies[shard.leader].enable_muting();
-        shard.wait_for_field("quoris_forwarding_connected", 1);
         shard
     }
 
@@ -121,6 +129,12 @@ impl Client {
     fn wait_for(&mut self, command: &str, expected: &str) {
         let condition = format!("{command} returns {expected}");
         wait::until(&condition, || (self.call(command) == expected).then_some(()));
+    }
+
+    /// Repeats an `ACL SETUSER` or `ACL DELUSER` until it is committed. It times out if a stopped
+    /// node leads the topology group and the election takes several rounds.
+    fn revoke(&mut self, command: &str) {
+        wait::until(command, || matches!(&*self.call(command), "OK" | "0" | "1").then_some(()));
     }
 
     fn assert_closed(&mut self) {

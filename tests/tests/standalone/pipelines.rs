@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use quoris_tests::client::{info, query_text};
+use quoris_tests::client::{info, query, query_text, text};
 use quoris_tests::node::Node;
 use quoris_tests::wait;
 
@@ -58,7 +58,10 @@ fn idle_timeout_runs_the_commands_behind_unread_replies() {
     for client in &mut clients {
         client.0.send("GET key\r\nINCR n\r\n".repeat(150).as_bytes()).unwrap();
     }
-    Client::connect(node.address()).wait_for("GET n", "300");
+    wait::until("all commands have run", || {
+        // The timeout can also close this connection.
+        query(node.address(), "GET n").ok().filter(|reply| text(reply) == "300")
+    });
     wait::until("both clients are disconnected", || {
         (info(node.address(), "connected_clients") == Some(1)).then_some(())
     });

@@ -13,16 +13,13 @@ use quoris_tests::proxy::MUTE;
 use quoris_tests::wait;
 
 use super::outages::{StopGuard, repeat};
-use super::{ARGUMENTS, Client, Shard};
+use super::{ARGUMENTS, Client, Shard, wait_for_gateways};
 
 pub(super) fn start(shards: usize, nodes_per_shard: usize, arguments: &[&str]) -> Cluster {
     let arguments = [&ARGUMENTS[..], arguments].concat();
     let nodes = (0..shards * nodes_per_shard).map(|_| Node::start_gateway(&arguments));
     let cluster = Cluster::bootstrap(shards, nodes.collect());
-    for address in cluster.addresses() {
-        let is_connected = || info(address, "quoris_forwarding_connected") == Some(1);
-        wait::until("the gateway reaches every shard", || is_connected().then_some(()));
-    }
+    wait_for_gateways(&cluster);
     cluster
 }
 
@@ -30,13 +27,19 @@ pub(super) fn connect(cluster: &Cluster, node: usize) -> Client {
     Client::connect(cluster.nodes[node].standalone_address())
 }
 
-/// Migrates `slots` to the shard of `node`.
+/// Migrates `slots` to the shard of `node`, and waits until every node knows the result.
 pub(super) fn migrate(cluster: &Cluster, slots: &str, node: usize) {
     let newest = || jobs(cluster.nodes[0].address()).into_iter().next().map(|job| job[0].clone());
     let previous = newest();
     start_migration(cluster, slots, node);
     wait::until("the job is listed", || (newest() != previous).then_some(()));
-    wait_until_moved(cluster);
+    let moved = wait_until_moved(cluster);
+    let state = ("state".to_owned(), "moved".to_owned());
+    for address in cluster.addresses() {
+        wait::until("the node knows that the slots have moved", || {
+            jobs(address).into_iter().find(|job| job[0] == moved[0] && job.contains(&state))
+        });
+    }
 }
 
 /// Stores the keys `key:0` to `key:<count - 1>`.
@@ -71,11 +74,11 @@ fn revoked_users_cannot_load_functions_through_a_lagging_node() {
     let library = "#!lua name=intruder\nredis.register_function('f', function() end)";
     for lagging in 0..3 {
         let mut admin = connect(&cluster, (lagging + 1) % 3);
-        assert_eq!(admin.call("ACL SETUSER app on >secret ~* +@all"), "OK");
+        admin.wait_for("ACL SETUSER app on >secret ~* +@all", "OK");
         let mut client = connect(&cluster, lagging);
         client.wait_for("AUTH app secret", "OK");
         cluster.nodes[lagging].signal("-STOP");
-        admin.wait_for("ACL SETUSER app -function", "OK");
+        admin.revoke("ACL SETUSER app -function");
         client.send(&format!("FUNCTION LOAD {library:?}"));
         cluster.nodes[lagging].signal("-CONT");
         let reply = client.read(1);
