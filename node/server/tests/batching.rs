@@ -133,12 +133,12 @@ fn active_expiry_deletes_unaccessed_keys() {
         let mut client = Client::connect(&server).await;
         client.assert_reply("SET lives x", "+OK\r\n").await;
         client.assert_reply("SELECT 5", "+OK\r\n").await;
-        client.assert_reply("SET dies x PX 20", "+OK\r\n").await;
         let before = server.shard.stats().entries_proposed.get();
+        client.assert_reply("SET dies x PX 20", "+OK\r\n").await;
         while !testing::engine(&server.shard).borrow().keyspace().database(5).is_empty() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(server.shard.stats().entries_proposed.get() - before, 1);
+        assert_eq!(server.shard.stats().entries_proposed.get() - before, 2, "SET and the expiry");
         assert_eq!(testing::engine(&server.shard).borrow().keyspace().database(0).len(), 1);
     });
 }

@@ -1,7 +1,5 @@
 //! Wall clock jumps, and log entries written by other releases.
 
-use std::cell::Cell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_commands::Server;
@@ -11,49 +9,18 @@ use quoris_server::SystemClock;
 use quoris_shard::testing;
 use quoris_topology::recovery::PoisonCommand;
 
+use crate::support::clock::{HOUR_MS, with_node_and_clock};
 use crate::support::{Client, run_local, start_node, test_env, with_node};
-
-const HOUR_MS: i64 = 3_600_000;
-
-/// The system clock plus an adjustable offset in milliseconds, and the largest offset so far.
-struct OffsetClock(Cell<i64>, Cell<i64>);
-
-impl Clock for OffsetClock {
-    fn unix_ms(&self) -> u64 {
-        SystemClock.unix_ms().saturating_add_signed(self.0.get())
-    }
-
-    fn boot_time(&self) -> Duration {
-        // The jump forward looks like a suspension of the machine, so the node follows it at once.
-        self.1.set(self.1.get().max(self.0.get()));
-        SystemClock.boot_time() + Duration::from_millis(self.1.get().unsigned_abs())
-    }
-}
-
-/// Waits until the node's cached time reflects the offset.
-async fn wait_for_clock_sync(server: &Server, clock: &OffsetClock) {
-    let is_synced =
-        || server.shard.unix_ms(tokio::time::Instant::now()).abs_diff(clock.unix_ms()) < 1000;
-    while !is_synced() {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-}
 
 #[test]
 fn keys_expire_after_clock_jumps_back() {
-    run_local(async {
-        let clock = Rc::new(OffsetClock(Cell::new(0), Cell::new(0)));
-        let env = quoris_env::Env { clock: clock.clone(), ..test_env() };
-        let running = start_node(&env, &[]).await;
-        let server = Rc::clone(&running.server);
+    with_node_and_clock(&[], async |server, clock| {
         let mut client = Client::connect(&server).await;
         client.assert_reply("SET old 1 EX 60", "+OK\r\n").await;
-        clock.0.set(HOUR_MS);
-        wait_for_clock_sync(&server, &clock).await;
+        clock.set_offset(&server, HOUR_MS).await;
         client.assert_reply("GET old", "$-1\r\n").await;
         client.assert_reply("SET new 1 PX 50", "+OK\r\n").await;
-        clock.0.set(0);
-        wait_for_clock_sync(&server, &clock).await;
+        clock.set_offset(&server, 0).await;
         // A key written while the clock was ahead still expires, even without further writes.
         while !testing::engine(&server.shard).borrow().keyspace().database(0).is_empty() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -65,8 +32,6 @@ fn keys_expire_after_clock_jumps_back() {
                 break;
             }
         }
-        server.stop(Exit::Shutdown);
-        running.task.await.expect("the node stops without a panic");
     });
 }
 

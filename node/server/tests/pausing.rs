@@ -77,10 +77,10 @@ fn no_writes_script_runs_during_write_pause() {
 fn pause_all_suspends_client_pause() {
     with_node(&[], async |server| {
         let mut operator = Client::connect(&server).await;
+        let started_at = tokio::time::Instant::now();
         operator.assert_reply("CLIENT PAUSE 100 ALL", OK).await;
-        let mut other = send_on_new_connection(&server, "CLIENT PAUSE 1000000 WRITE").await;
-        wait_for_paused(&server, 1).await;
-        other.expect(OK).await;
+        send_on_new_connection(&server, "CLIENT PAUSE 1000000 WRITE").await.expect(OK).await;
+        assert!(started_at.elapsed().as_millis() >= 99, "the second pause was not suspended");
         // The second pause is now in effect, and it covers only writes.
         operator.assert_reply("PING", "+PONG\r\n").await;
         operator.assert_reply("CLIENT UNPAUSE", OK).await;

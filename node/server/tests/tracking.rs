@@ -2,6 +2,7 @@
 
 use quoris_commands::Server;
 
+use crate::support::clock::{HOUR_MS, with_node_and_clock};
 use crate::support::{Client, with_node};
 
 const OK: &str = "+OK\r\n";
@@ -125,14 +126,13 @@ fn read_only_scripts_track_keys_actually_read() {
 
 #[test]
 fn expired_key_is_invalidated() {
-    with_node(&[], async |server| {
+    with_node_and_clock(&[], async |server, clock| {
         let (mut reader, _) = connect_resp3(&server).await;
         let mut writer = Client::connect(&server).await;
         reader.assert_reply("CLIENT TRACKING ON NOLOOP", OK).await;
-        writer.assert_reply("SET a 1 PX 300", OK).await;
-        reader.send(b"GET a\r\n").await;
-        reader.read_line().await;
-        reader.read_line().await;
+        writer.assert_reply("SET a 1 EX 1000", OK).await;
+        reader.assert_reply("GET a", "$1\r\n1\r\n").await;
+        clock.set_offset(&server, HOUR_MS).await;
         reader.expect(&invalidation(&["a"])).await;
     });
 }
@@ -336,18 +336,14 @@ fn read_after_write_in_transaction_is_not_invalidated() {
 
 #[test]
 fn lazy_expiry_sends_invalidation() {
-    with_node(&["--enable-debug-command", "yes"], async |server| {
+    with_node_and_clock(&["--enable-debug-command", "yes"], async |server, clock| {
         let (mut reader, _) = connect_resp3(&server).await;
         let mut other = Client::connect(&server).await;
         other.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", OK).await;
         reader.assert_reply("CLIENT TRACKING ON", OK).await;
-        other.assert_reply("SET key 1 PX 60", OK).await;
+        other.assert_reply("SET key 1 EX 1000", OK).await;
         reader.assert_reply("GET key", "$1\r\n1\r\n").await;
-        let now_ms = || server.shard.unix_ms(tokio::time::Instant::now());
-        let end_ms = now_ms() + 100;
-        while now_ms() < end_ms {
-            tokio::task::yield_now().await;
-        }
+        clock.set_offset(&server, HOUR_MS).await;
         other.assert_reply("GET key", "$-1\r\n").await;
         reader.expect(&invalidation(&["key"])).await;
     });

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use quoris_commands::Server;
 use quoris_shard::testing;
 
+use crate::support::clock::{HOUR_MS, with_node_and_clock};
 use crate::support::{Client, with_node};
 
 /// Runs `before`, watches keys `a` and `b`, runs `concurrent` on another connection, and asserts
@@ -87,25 +88,30 @@ async fn until_expired(client: &mut Client) {
 #[test]
 fn expiry_aborts_only_if_key_was_live_when_watched() {
     for active_expiry in [false, true] {
-        with_node(&["--hz", "500", "--enable-debug-command", "yes"], async |server| {
-            let (mut client, mut other) =
-                (Client::connect(&server).await, Client::connect(&server).await);
-            client.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
-            client.assert_reply("SET a 1 PX 1000", "+OK\r\n").await;
-            client.assert_reply("WATCH a", "+OK\r\n").await;
-            until_expired(&mut other).await;
-            other.assert_reply("WATCH a", "+OK\r\n").await;
-            if active_expiry {
-                client.assert_reply("DEBUG SET-ACTIVE-EXPIRE 1", "+OK\r\n").await;
-                while !testing::engine(&server.shard).borrow().keyspace().database(0).is_empty() {
-                    tokio::task::yield_now().await;
+        with_node_and_clock(
+            &["--hz", "500", "--enable-debug-command", "yes"],
+            async |server, clock| {
+                let (mut client, mut other) =
+                    (Client::connect(&server).await, Client::connect(&server).await);
+                client.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
+                client.assert_reply("SET a 1 EX 1000", "+OK\r\n").await;
+                client.assert_reply("WATCH a", "+OK\r\n").await;
+                clock.set_offset(&server, HOUR_MS).await;
+                until_expired(&mut other).await;
+                other.assert_reply("WATCH a", "+OK\r\n").await;
+                if active_expiry {
+                    client.assert_reply("DEBUG SET-ACTIVE-EXPIRE 1", "+OK\r\n").await;
+                    while !testing::engine(&server.shard).borrow().keyspace().database(0).is_empty()
+                    {
+                        tokio::task::yield_now().await;
+                    }
                 }
-            }
-            client.send(b"MULTI\r\nSET ran 1\r\nEXEC\r\n").await;
-            client.expect("+OK\r\n+QUEUED\r\n*-1\r\n").await;
-            other.send(b"MULTI\r\nSET ran 2\r\nEXEC\r\n").await;
-            other.expect("+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n").await;
-        });
+                client.send(b"MULTI\r\nSET ran 1\r\nEXEC\r\n").await;
+                client.expect("+OK\r\n+QUEUED\r\n*-1\r\n").await;
+                other.send(b"MULTI\r\nSET ran 2\r\nEXEC\r\n").await;
+                other.expect("+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n").await;
+            },
+        );
     }
 }
 

@@ -79,13 +79,13 @@ fn read_only_script_keeps_leadership_and_aborts_on_transfer() {
     wait_until("the node replies BUSY", || {
         cluster.try_query(old_leader, &["PING"])?.starts_with("-BUSY").then_some(())
     });
-    // The polling takes long enough that missing heartbeats would cause several elections.
+    // The polling takes long enough that missing heartbeats would cause an election.
     let mut polls = 0;
-    wait_until("the follower has been polled 200 times", || {
+    wait_until("the follower has been polled 250 times", || {
         let role = cluster.try_query(follower, &["ROLE"])?;
         assert!(role.starts_with("[slave ") && role.contains(" connected "), "{role}");
         polls += 1;
-        (polls == 200).then_some(())
+        (polls == 250).then_some(())
     });
     transfer_leadership(&cluster, old_leader);
     let reply = client.receive();

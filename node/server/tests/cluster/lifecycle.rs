@@ -89,6 +89,8 @@ fn scripts_are_limited_to_declared_slot_with_multiple_shards() {
 #[test]
 fn leader_without_quorum_reports_unknown_outcome() {
     let mut cluster = TestCluster::bootstrapped(3, 2);
+    // A leader without a lease would reject the next write instead of appending it.
+    assert_eq!(cluster.query_with_retries(0, &["SET", "a", "0"]), "OK");
     let leader = cluster.wait_for_leader(0);
     for index in (0..3).filter(|index| *index != leader) {
         cluster.machines[index].crash();

@@ -151,6 +151,8 @@ impl Machine {
         let (port, bus_port) = (self.port.to_string(), self.bus_port.to_string());
         let mut flags = vec!["--port", &port, "--cluster-port", &bus_port];
         flags.extend(["--bind", "127.0.0.1", "--dir", "/node"]);
+        // A delay of a second then causes no election.
+        flags.extend(["--cluster-node-timeout", "1000"]);
         flags.extend(self.flags.iter().map(String::as_str));
         Config::from_flags(&flags).expect("the flags are valid")
     }

@@ -1,16 +1,25 @@
 //! Pub/sub, keyspace notifications and cache invalidation across nodes.
 
+use std::time::Duration;
+
 use quoris_engine::Slot;
+use tokio::time::Instant;
 
 use crate::cluster::connection::Connection;
 use crate::cluster::{TestCluster, wait_until};
 
-/// Connects to node `index`, sends a subscribe command and checks the confirmation.
+/// Connects to node `index` and subscribes. All other nodes know the subscription afterwards.
 fn subscriber(cluster: &TestCluster, index: usize, args: &[&str]) -> Connection {
+    /// After this time, a node confirms a subscription that its peers have not acknowledged.
+    const ACK_TIMEOUT: Duration = Duration::from_millis(250);
     let mut conn = cluster.machines[index].connect();
-    let confirmation = conn.query(args);
     let expected = format!("[{} {} 1]", args[0].to_lowercase(), args[1]);
-    assert_eq!(confirmation, expected, "on node {index}");
+    wait_until("the peers acknowledge the subscription", || {
+        assert_eq!(conn.query(&["RESET"]), "RESET");
+        let started_at = Instant::now();
+        assert_eq!(conn.query(args), expected, "on node {index}");
+        (started_at.elapsed() < ACK_TIMEOUT).then_some(())
+    });
     conn
 }
 
@@ -50,7 +59,7 @@ fn confirmed_subscription_is_visible_to_all_nodes() {
     for index in 1..3 {
         wait_until("the pub/sub streams are established", || {
             cluster.machines[index].query(&["PUBLISH", "ready", "x"]);
-            first.set_read_timeout(std::time::Duration::from_millis(100));
+            first.set_read_timeout(Duration::from_millis(100));
             first.try_receive().ok()
         });
     }
@@ -92,7 +101,9 @@ fn shard_channels_stay_within_their_shard() {
     }
     let moved = format!("-MOVED 15495 127.0.0.1:{}", cluster.machines[leader].port);
     for index in other_shard {
-        assert_eq!(cluster.machines[index].query(&["SSUBSCRIBE", "a"]), moved);
+        wait_until("the node redirects to the leader of the other shard", || {
+            (cluster.machines[index].query(&["SSUBSCRIBE", "a"]) == moved).then_some(())
+        });
         assert_eq!(cluster.machines[index].query(&["SPUBLISH", "a", "x"]), moved);
     }
 }
@@ -109,7 +120,7 @@ fn restarted_node_resynchronizes_subscriptions() {
     assert_eq!(listener.receive(), "[message news without it]");
     cluster.machines[crashed].power_on();
     cluster.wait_until_healthy(&[0, 1, 2]);
-    listener.set_read_timeout(std::time::Duration::from_millis(200));
+    listener.set_read_timeout(Duration::from_millis(200));
     let mut count = 0;
     wait_until("a message from the restarted node arrives", || {
         count += 1;
@@ -117,7 +128,7 @@ fn restarted_node_resynchronizes_subscriptions() {
         listener.try_receive().ok()
     });
     let mut other = subscriber(&cluster, crashed, &["SUBSCRIBE", "back"]);
-    other.set_read_timeout(std::time::Duration::from_millis(200));
+    other.set_read_timeout(Duration::from_millis(200));
     wait_until("a message to the restarted node arrives", || {
         cluster.machines[0].query(&["PUBLISH", "back", "x"]);
         other.try_receive().ok()

@@ -1,6 +1,8 @@
 //! Shared test support: an in-process node on an in-memory disk, a loopback client, and helpers
 //! that inspect the node.
 
+pub mod clock;
+
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
