@@ -24,6 +24,9 @@ BUILD ?= release
 # The reference servers and the test runner, from `make tools`.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 
+# Property tests get the same inputs in every run, except in `make soak`.
+export PROPTEST_RNG_SEED ?= 1
+
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
