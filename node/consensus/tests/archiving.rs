@@ -11,13 +11,18 @@ use quoris_types::{LogIndex, Term};
 use tempfile::TempDir;
 
 use crate::common::cluster::Cluster;
-use crate::common::{ClusterSetup, TIMEOUT, run};
+use crate::common::{ClusterSetup, TIMEOUT, run_in_real_time, tolerant_timing};
 
 /// Nodes on real disks that share one archive under `dir`.
 fn setup(dir: &TempDir, backlog_bytes_max: u64) -> ClusterSetup {
     let base_delay = Duration::from_millis(100);
     let archive = ArchiveOptions { dir: dir.path().join("archive"), base_delay, backlog_bytes_max };
-    ClusterSetup { uses_real_disk: true, archive: Some(archive), ..ClusterSetup::default() }
+    ClusterSetup {
+        uses_real_disk: true,
+        timing: tolerant_timing(),
+        archive: Some(archive),
+        ..ClusterSetup::default()
+    }
 }
 
 fn archive(dir: &TempDir) -> Archive {
@@ -62,7 +67,7 @@ async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 
 #[test]
 fn every_entry_is_archived_once_across_leader_changes() {
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("archive")).unwrap();
         let mut cluster = Cluster::start(3, setup(&dir, u64::MAX)).await;
@@ -86,7 +91,7 @@ fn every_entry_is_archived_once_across_leader_changes() {
 
 #[test]
 fn purge_waits_for_the_archive_up_to_the_backlog_limit() {
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().unwrap();
         let limit = 100_000;
         let cluster = Cluster::start(1, setup(&dir, limit)).await;

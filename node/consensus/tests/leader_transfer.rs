@@ -10,7 +10,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::common::cluster::Cluster;
-use crate::common::{ClusterSetup, RecordingMachine, TIMEOUT, run};
+use crate::common::{
+    ClusterSetup, RecordingMachine, TIMEOUT, run, run_in_real_time, tolerant_timing,
+};
 
 #[test]
 fn transfer_waits_for_in_flight_writes() {
@@ -163,8 +165,9 @@ fn leader_that_is_applying_its_log_transfers_leadership() {
 #[test]
 fn time_until_the_first_commit_does_not_count_as_applying() {
     const APPLY_DELAY_MAX: Duration = Duration::from_millis(100);
-    run(async {
-        let cluster = Cluster::start(3, ClusterSetup::default()).await;
+    run_in_real_time(async {
+        let setup = ClusterSetup { timing: tolerant_timing(), ..ClusterSetup::default() };
+        let cluster = Cluster::start(3, setup).await;
         cluster.write("before").await;
         cluster.wait_for_agreement(1).await;
         let old_leader = cluster.leader().await;

@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::common::{CLUSTER, EchoAdmin, SECRET, TestAddressBook, run};
+use crate::common::{CLUSTER, EchoAdmin, SECRET, TestAddressBook, run_in_real_time};
 
 /// Answers every batch with its number.
 struct EchoPubSub;
@@ -81,7 +81,7 @@ impl Machine {
             bus.serve::<Tcp>(listener, stopped).await.unwrap();
         };
         #[expect(clippy::disallowed_methods, reason = "the thread is a node thread")]
-        let thread = std::thread::spawn(|| run(serve()));
+        let thread = std::thread::spawn(|| run_in_real_time(serve()));
         let address = address.await.unwrap();
         self.0.0.lock().unwrap().insert(id, address);
         Node { id, address, peers, jobs, thread }
@@ -169,7 +169,7 @@ async fn wait_for_connections(nodes: &[Node], count: usize) {
 
 #[test]
 fn two_processes_need_one_connection_per_class() {
-    run(async {
+    run_in_real_time(async {
         let machine = Machine::default();
         let callers = machine.start_process([1, 2, 3]).await;
         let processes =
@@ -188,7 +188,7 @@ fn two_processes_need_one_connection_per_class() {
 
 #[test]
 fn processes_with_and_without_a_multiplexer_reach_each_other() {
-    run(async {
+    run_in_real_time(async {
         let machine = Machine::default();
         let ([shared], single) = (machine.start_process([1]).await, machine.start(2, None).await);
         assert!(shared.open_stream(&single).await.is_open().await);
@@ -198,7 +198,7 @@ fn processes_with_and_without_a_multiplexer_reach_each_other() {
 
 #[test]
 fn connection_outlives_the_node_that_accepted_it() {
-    run(async {
+    run_in_real_time(async {
         let (machine, multiplexer) = (Machine::default(), process());
         let [caller] = machine.start_process([1]).await;
         let first = machine.start(2, Some(&multiplexer)).await;
@@ -218,7 +218,7 @@ fn connection_outlives_the_node_that_accepted_it() {
 
 #[test]
 fn stalled_node_with_unread_streams_does_not_block_its_process() {
-    run(async {
+    run_in_real_time(async {
         let machine = Machine::default();
         let callers = machine.start_process([1, 2, 3, 4, 5, 6]).await;
         let [stalled, other] = machine.start_process([7, 8]).await;
@@ -241,7 +241,7 @@ fn stalled_node_with_unread_streams_does_not_block_its_process() {
 
 #[test]
 fn failed_caller_and_retired_secret_reset_only_their_streams() {
-    run(async {
+    run_in_real_time(async {
         let machine = Machine::default();
         let [failed, caller] = machine.start_process([1, 2]).await;
         let [target, rotated] = machine.start_process([3, 4]).await;
@@ -259,7 +259,7 @@ fn failed_caller_and_retired_secret_reset_only_their_streams() {
 
 #[test]
 fn plaintext_connection_serves_no_node_that_needs_tls() {
-    run(async {
+    run_in_real_time(async {
         let machine = Machine::default();
         let [opener, caller] = machine.start_process([1, 2]).await;
         let [lenient, strict] = machine.start_process([3, 4]).await;
@@ -280,7 +280,7 @@ fn plaintext_connection_serves_no_node_that_needs_tls() {
 
 #[test]
 fn node_with_a_closed_port_is_unreachable() {
-    run(async {
+    run_in_real_time(async {
         let machine = Machine::default();
         let [caller] = machine.start_process([1]).await;
         let [open, blocked] = machine.start_process([2, 3]).await;
@@ -294,7 +294,7 @@ fn node_with_a_closed_port_is_unreachable() {
 
 #[test]
 fn preface_must_name_the_node_a_shared_class_and_the_secret() {
-    run(async {
+    run_in_real_time(async {
         let [node] = Machine::default().start_process([1]).await;
         let table = [
             (b"QMX1", 0, 1_u64, SECRET, true),

@@ -24,6 +24,7 @@ use tonic::transport::Endpoint;
 use crate::common::cluster::Cluster;
 use crate::common::{
     CLUSTER, ClusterSetup, NodeConfig, RecordingMachine, TestAddressBook, TestLogKind, run,
+    run_in_real_time, tolerant_timing,
 };
 
 #[test]
@@ -160,10 +161,11 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
 #[test]
 fn group_replicates_on_real_disks_with_threads() {
     for log_kind in [TestLogKind::Segments, TestLogKind::Meta] {
-        run(async move {
+        run_in_real_time(async move {
             let setup = ClusterSetup {
                 log_kind,
                 uses_real_disk: true,
+                timing: tolerant_timing(),
                 snapshot_log_bytes: 2000,
                 ..ClusterSetup::default()
             };

@@ -12,10 +12,12 @@ use quoris_consensus::{Outcome, RaftState};
 use quoris_types::{LogPosition, RaftId};
 use tokio::sync::{mpsc as async_mpsc, oneshot, watch};
 
-use crate::common::{ClusterSetup, NodeConfig, TestAddressBook, run, wait_until};
+use crate::common::{
+    ClusterSetup, NodeConfig, TestAddressBook, run_in_real_time, tolerant_timing, wait_until,
+};
 
-/// Longer than three elections.
-const STALL_DURATION: Duration = Duration::from_millis(1500);
+/// Longer than a lease and an election timeout together.
+const STALL_DURATION: Duration = Duration::from_secs(3);
 
 enum Command {
     Initialize(BTreeSet<RaftId>),
@@ -37,7 +39,9 @@ impl NodeThread {
         let (commands, command_queue) = async_mpsc::unbounded_channel();
         let (state_sender, state_receiver) = mpsc::channel();
         let id = config.id;
-        let thread = std::thread::spawn(move || run(serve(config, state_sender, command_queue)));
+        let thread = std::thread::spawn(move || {
+            run_in_real_time(serve(config, state_sender, command_queue))
+        });
         Self { id, state: state_receiver.recv().unwrap(), commands, thread }
     }
 
@@ -81,7 +85,7 @@ async fn serve(
 async fn start_three_nodes() -> Vec<NodeThread> {
     let (address_book, setup) = (
         TestAddressBook::default(),
-        ClusterSetup { has_watchdog: true, ..ClusterSetup::default() },
+        ClusterSetup { has_watchdog: true, timing: tolerant_timing(), ..ClusterSetup::default() },
     );
     let nodes: Vec<_> =
         (1..=3).map(|id| NodeThread::start(NodeConfig::new(id, &address_book, &setup))).collect();
@@ -109,7 +113,7 @@ fn stop(nodes: Vec<NodeThread>) {
 
 #[test]
 fn a_busy_leader_stays_leader() {
-    run(async {
+    run_in_real_time(async {
         let nodes = start_three_nodes().await;
         let leader = leader(&nodes);
         leader.write().await.unwrap();
@@ -128,7 +132,7 @@ fn a_busy_leader_stays_leader() {
 
 #[test]
 fn stall_of_all_nodes_causes_no_election() {
-    run(async {
+    run_in_real_time(async {
         let nodes = start_three_nodes().await;
         let leader = leader(&nodes);
         let term = leader.state.borrow().term;
@@ -145,7 +149,7 @@ fn stall_of_all_nodes_causes_no_election() {
 
 #[test]
 fn a_busy_follower_does_not_campaign() {
-    run(async {
+    run_in_real_time(async {
         let nodes = start_three_nodes().await;
         let leader = leader(&nodes);
         leader.write().await.unwrap();

@@ -41,8 +41,44 @@ pub const SECRET: &str = "correct-horse";
 /// Upper bound for any wait in these tests.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs a test on a single thread, as a node runs.
+/// Runs a test whose nodes all use this thread. Their clock leaves out the periods in which the
+/// thread is descheduled, so that no lease or election timeout expires because of other processes.
 pub fn run(test: impl Future<Output = ()> + 'static) {
+    run_in_real_time(async {
+        tokio::time::pause();
+        tokio::select! {
+            biased;
+            () = advance_clock() => unreachable!("the clock runs until it is dropped"),
+            () = test => {}
+        }
+    });
+}
+
+/// Advances the paused clock with real time, in steps of limited length.
+#[expect(clippy::disallowed_methods, reason = "this is the clock of the test")]
+async fn advance_clock() {
+    const STEP_MAX: Duration = Duration::from_millis(10);
+    let (sender, mut ticks) = tokio::sync::mpsc::channel(1);
+    // While a blocking task runs, tokio does not skip ahead to the next timer.
+    tokio::task::spawn_blocking(move || {
+        while sender.blocking_send(()).is_ok() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    });
+    let mut stepped_at = std::time::Instant::now();
+    while ticks.recv().await.is_some() {
+        let previous = std::mem::replace(&mut stepped_at, std::time::Instant::now());
+        tokio::time::advance((stepped_at - previous).min(STEP_MAX)).await;
+    }
+}
+
+/// For [`run_in_real_time`]: a delay of a second causes no election.
+pub fn tolerant_timing() -> Timing {
+    Timing::for_timeout(Duration::from_secs(1))
+}
+
+/// Runs a test or a node that blocks its thread, or must share its clock with other threads.
+pub fn run_in_real_time(test: impl Future<Output = ()> + 'static) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async {
