@@ -307,25 +307,29 @@ impl Accountant {
         usage
     }
 
-    /// Samples the overhead. Followers do so too, because they report their memory to the leader.
-    /// Runs until dropped.
+    /// Calls [`Accountant::sample`] periodically. Runs until dropped.
     pub(crate) async fn run(&self) {
         loop {
-            if let Ok(mut engine) = self.engine.maintenance() {
-                engine.limit_stored_replies(self.limits.buffers.stored_reply_bytes);
-            }
-            let memory = self.host.get().process_memory();
-            self.buffer_bytes.set(self.buffers().total_bytes() as u64);
-            let average = self.average_usage();
-            let claimed = average.data_bytes + average.buffer_bytes;
-            // The data of a snapshot is counted only once it has been loaded.
-            if !self.engine.is_installing_snapshot() {
-                self.add_overhead_sample(memory.allocated_bytes as i64 - claimed as i64);
-            }
-            self.update(memory);
-            self.check_maxmemory();
             next_tick(SAMPLE_INTERVAL).await;
+            self.sample();
         }
+    }
+
+    /// Samples the overhead. Followers do so too, because they report their memory to the leader.
+    pub(crate) fn sample(&self) {
+        if let Ok(mut engine) = self.engine.maintenance() {
+            engine.limit_stored_replies(self.limits.buffers.stored_reply_bytes);
+        }
+        let memory = self.host.get().process_memory();
+        self.buffer_bytes.set(self.buffers().total_bytes() as u64);
+        let average = self.average_usage();
+        let claimed = average.data_bytes + average.buffer_bytes;
+        // The data of a snapshot is counted only once it has been loaded.
+        if !self.engine.is_installing_snapshot() {
+            self.add_overhead_sample(memory.allocated_bytes as i64 - claimed as i64);
+        }
+        self.update(memory);
+        self.check_maxmemory();
     }
 
     /// The nodes of a process have equal shares of its memory, which must be compared with their

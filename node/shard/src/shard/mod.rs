@@ -207,6 +207,8 @@ impl Shard {
     pub fn spawn_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         self.spawn(tasks, async |shard| shard.expiry.run(&shard.host, &shard.clock).await);
         self.spawn(tasks, async |shard| shard.clock.monitor_skew(&shard.cluster).await);
+        // The first sample must precede the opening of the event log, which it allows for.
+        self.accountant.sample();
         self.spawn(tasks, async |shard| shard.accountant.run().await);
         self.spawn(tasks, async |shard| shard.eviction.run().await);
         self.spawn(tasks, async |shard| {
