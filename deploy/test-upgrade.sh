@@ -8,9 +8,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+# Test builds check more assertions than release builds.
 build() { # SOURCE_DIR TARGET_DIR
-    cargo build --manifest-path "$1/Cargo.toml" --target-dir "$2" --profile quick --locked -p quoris-server \
-        -p quoris-cluster-cli
+    cargo test --manifest-path "$1/Cargo.toml" --target-dir "$2" --workspace --locked --no-run --quiet
 }
 
 old=${1:-} new=${2:-}
@@ -18,11 +18,11 @@ if [ -z "$old" ] && tag=$(git describe --tags --abbrev=0 2>/dev/null); then
     [ -d target/upgrade/tree ] || git worktree add --detach target/upgrade/tree "$tag"
     git -C target/upgrade/tree checkout --quiet --detach "$tag"
     build target/upgrade/tree target/upgrade
-    old=$PWD/target/upgrade/quick
+    old=$PWD/target/upgrade/debug
 fi
 if [ -z "$new" ]; then
     build . target
-    new=$PWD/target/quick
+    new=$PWD/target/debug
 fi
 if [ -z "$old" ]; then
     echo "upgrade test: there is no tag, so both releases are the working tree"

@@ -8,7 +8,7 @@ use quoris_client::{BlockingConnection, NO_LIMIT};
 use quoris_resp::Reply;
 
 /// The timeout for connecting and for each read and write.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(Debug)]
 pub struct RespConnection(BlockingConnection<TcpStream>);
