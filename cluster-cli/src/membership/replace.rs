@@ -4,6 +4,8 @@
 //! The pair is recorded in the topology first. A rerun then knows that NEW is a member because of
 //! this replacement, and which shard OLD belonged to after it has been removed.
 
+use std::time::Duration;
+
 use quoris_topology::SHARD_MEMBERS_MAX;
 
 use super::{
@@ -16,12 +18,17 @@ use crate::{
     connect::{
         Client, Connector,
         naming::{matches_node, shard_letter},
+        retry,
     },
-    error::{CliError, CliResult},
+    error::{CliError, CliResult, ErrorCode},
     membership::candidate::{NewNode, inspect_joining},
     terminal::Progress,
     view::View,
 };
+
+/// How long a refused removal of OLD is retried. NEW can become a voter before it reports that it has
+/// the data. Until then a shard with a failed member seems to have no quorum.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// NEW joins before OLD is removed, so that the shard never shrinks. Only in a shard of the maximum
 /// size is OLD removed first.
@@ -78,7 +85,10 @@ pub async fn replace_node(args: &ReplaceNode, connector: &Connector) -> CliResul
         let mut progress = Progress::new(options.output.json);
         wait_until_ready_to_replace(&mut client, &old.id, new, timeout, &mut progress).await?;
     }
-    forget_nodes(&mut client, leaving, timeout, options).await?;
+    let is_permanent =
+        |error: &CliError| error.code != ErrorCode::Aborted || error.is_permission_denied();
+    let forget = async || forget_nodes(&mut client, leaving, timeout, options).await;
+    retry::with_backoff(timeout.min(PROMOTION_TIMEOUT), is_permanent, forget).await?;
     wait_unless_detached(&mut client, &nodes, timeout, options).await?;
     let verb = if options.detach { "is replacing" } else { "has replaced" };
     print_done(options, &format!("{} {verb} {}", args.new, old.address));

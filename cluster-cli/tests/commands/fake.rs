@@ -43,6 +43,7 @@ struct State {
     jobs: Vec<FakeJob>,
     drained: Option<NodeId>,
     killed: Vec<NodeId>,
+    refuses_next_removal: bool,
 }
 
 /// A set of fake nodes that share one cluster state.
@@ -53,6 +54,10 @@ pub struct FakeNodes {
 }
 
 impl FakeNodes {
+    pub fn refuse_next_removal(&self) {
+        self.state.lock().expect("the lock is not poisoned").refuses_next_removal = true;
+    }
+
     /// Starts one empty node per behavior, on free ports.
     pub async fn start(behaviors: &[PlanBehavior]) -> Self {
         let state = Arc::new(Mutex::new(State::default()));
@@ -204,6 +209,9 @@ impl State {
             }
             ["CLUSTER", "INVITE", node, _, port, bus_port, target @ ..] => {
                 self.invite(id, node, port, bus_port, target)
+            }
+            ["CLUSTER", "FORGET", _] if std::mem::take(&mut self.refuses_next_removal) => {
+                "-ERR no quorum\r\n".into()
             }
             ["CLUSTER", "FORGET", node] => {
                 let node: NodeId = node.parse().expect("the node ID is valid");

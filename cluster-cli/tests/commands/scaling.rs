@@ -127,6 +127,8 @@ async fn nodes_join_are_replaced_and_leave() {
     // The smaller shard comes first.
     let output = run_ok(&nodes, &["add-node", "--yes", &second]).await;
     assert!(output.contains(&format!("{second} joins shard B")), "{output}");
+    // The removal can coincide with the promotion of the new node.
+    nodes.refuse_next_removal();
     run_ok(&nodes, &["replace-node", "--yes", &second, &third]).await;
     run_ok(&nodes, &["remove-node", "--yes", &first]).await;
     let shards = shards(&nodes).await;
