@@ -36,25 +36,26 @@ pub fn compare(harness: &mut Harness) -> Result<(), String> {
 }
 
 /// Like [`compare`], but ignores encodings, the stream fields of newer releases, and consumer group
-/// lag, which releases compute differently.
+/// lag, which releases compute differently. The blocks of a stream can differ too, because
+/// approximate trimming is propagated as exact trimming.
 pub fn compare_values(harness: &mut Harness) -> Result<(), String> {
     for_each_key(harness, &mut |harness, key| {
-        compare_key(harness, Product::Redis7, key, without_lag)
+        compare_key(harness, Product::Redis7, key, without_local_fields)
     })
 }
 
-fn without_lag(reply: Reply) -> Reply {
-    let is_lag = |name: &Reply| matches!(name, Reply::Bulk(name) if name == b"lag");
+fn without_local_fields(reply: Reply) -> Reply {
+    let is_local = |name: &Reply| matches!(name, Reply::Bulk(name) if name == b"lag" || name == b"radix-tree-keys");
     match reply {
         Reply::Map(pairs) => {
-            let kept = pairs.into_iter().filter(|(name, _)| !is_lag(name));
-            Reply::Map(kept.map(|(name, value)| (name, without_lag(value))).collect())
+            let kept = pairs.into_iter().filter(|(name, _)| !is_local(name));
+            Reply::Map(kept.map(|(name, value)| (name, without_local_fields(value))).collect())
         }
         Reply::Array(elements) => {
             let is_kept =
-                |index: &usize| !elements[index.saturating_sub(1)..=*index].iter().any(is_lag);
+                |index: &usize| !elements[index.saturating_sub(1)..=*index].iter().any(is_local);
             let kept = (0..elements.len()).filter(is_kept);
-            Reply::Array(kept.map(|index| without_lag(elements[index].clone())).collect())
+            Reply::Array(kept.map(|index| without_local_fields(elements[index].clone())).collect())
         }
         other => other,
     }

@@ -125,6 +125,17 @@ pub const ALL: &[Tolerance] = &[
         cause: Cause::ChangedAfterRedis70,
         explains: |_, quoris, _| matches!(quoris, Reply::Error(text) if text.ends_with("than current max_deleted_entry_id")),
     },
+    // Redis 8.8 added `AGGREGATE COUNT`.
+    Tolerance {
+        commands: &["zunion", "zunionstore", "zinter", "zinterstore"],
+        cause: Cause::ChangedAfterRedis70,
+        explains: |request, _, reference| {
+            let is_count = |pair: &[Vec<u8>]| {
+                eq_ignore_case(&pair[0], "aggregate") && eq_ignore_case(&pair[1], "count")
+            };
+            is_error(reference) && request.windows(2).any(is_count)
+        },
+    },
     // 7.2 added `WITHSCORE`.
     Tolerance {
         commands: &["zrank", "zrevrank"],
