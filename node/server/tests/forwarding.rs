@@ -30,6 +30,17 @@ impl Stream {
         let frames = server.gateway.forwarding_handler().accept(open, frames.boxed_local());
         let messages = frames.flat_map(|frame| stream::iter(frame.messages));
         let messages = messages.map(|message| message.body.expect("a message has a body"));
+        // A probe can precede any other message.
+        let probe_replies = requests.clone();
+        let messages = messages.filter(move |body| {
+            let is_probe = matches!(body, leader_message::Body::Probe(_));
+            if is_probe {
+                let body = Some(gateway_message::Body::Probe(wire::Probe {}));
+                let messages = vec![wire::GatewayMessage { client: 0, body }];
+                let _ = probe_replies.unbounded_send(wire::GatewayFrame { open: None, messages });
+            }
+            std::future::ready(!is_probe)
+        });
         let messages = messages
             .take_while(|body| std::future::ready(!matches!(body, leader_message::Body::Ended(_))));
         Stream { requests, messages: messages.boxed_local() }
@@ -86,7 +97,8 @@ fn new_epoch_fences_the_previous_stream() {
     with_node(&[], async |server| {
         let mut old = first_stream(&server).await;
         old.send(1, "BLPOP list 0\r\n");
-        assert!(matches!(old.messages.next().await, Some(leader_message::Body::Blocked(_))));
+        let message = old.messages.next().await;
+        assert!(matches!(message, Some(leader_message::Body::Blocked(_))), "{message:?}");
         let mut new = Stream::open(&server, (1, 2), &[1, 2]);
         assert_eq!(new.opened().await.executed, []);
         old.send(2, "INCR late\r\n");
