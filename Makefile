@@ -121,5 +121,7 @@ sim: ## Run the deterministic cluster simulation; SEEDS=100 (count) FROM=7 (firs
 coverage: ## Measure the line coverage of bus, consensus, shard and cluster under the simulation; SEEDS=200
 	simulation/coverage --seeds $(SEEDS) --from $(FROM)
 
+# The environment of `cargo run` would make the nested build recompile ring and its dependents.
 mutants: ## Mutation testing: check that the simulation detects each injected bug; MUTANTS=name selects some
-	$(CARGO) run --profile sim --locked -p quoris-simulation --bin mutants -- $(MUTANTS)
+	$(CARGO) build --profile sim --locked -p quoris-simulation --bin mutants
+	target/sim/mutants $(MUTANTS)
