@@ -287,7 +287,8 @@ fn backup_works_although_save_does_not() {
 
 #[test]
 fn script_that_has_written_to_the_only_copy_cannot_be_killed() {
-    let limits = ["--busy-reply-threshold", "1", "--script-time-limit", "1"];
+    // `BUSY` shows that the script has run beyond its limit, which leaves it time to write.
+    let limits = ["--busy-reply-threshold", "3000", "--script-time-limit", "2000"];
     let node = Node::start(&[&ARGUMENTS[..], &limits].concat());
     let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
     let reply = conn.call(&["EVAL", "while true do end", "0"]).expect("the server replies");

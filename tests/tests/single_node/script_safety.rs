@@ -329,7 +329,7 @@ fn library_functions_survive_boundary_arguments() {
 
 #[test]
 fn undone_transaction_publishes_and_caches_nothing() {
-    let node = Node::start(&["--script-time-limit", "50"]);
+    let node = Node::start(&["--script-time-limit", "2000"]);
     let [mut subscriber, mut client] =
         [(); 2].map(|()| RespConnection::connect(node.address()).unwrap());
     subscriber.call(&["SUBSCRIBE", "news"]).unwrap();

@@ -159,7 +159,7 @@ fn request_is_not_sent_again_after_two_leader_crashes() {
 
 #[test]
 fn client_of_the_only_node_learns_that_its_script_was_rolled_back() {
-    let node = Node::start_gateway(&["--script-time-limit", "50"]);
+    let node = Node::start_gateway(&["--script-time-limit", "2000"]);
     let mut client = super::Client::connect(node.standalone_address());
     let reply =
         client.call("EVAL \"redis.call('SET', 'k', 1) redis.call('FLUSHDB') while true do end\" 0");
@@ -185,7 +185,7 @@ fn a_slow_pattern_costs_only_its_subscribers() {
 
 #[test]
 fn stopped_transaction_is_undone_on_an_open_connection() {
-    let node = Node::start_gateway(&["--script-time-limit", "50"]);
+    let node = Node::start_gateway(&["--script-time-limit", "2000"]);
     let mut client = super::Client::connect(node.standalone_address());
     let script = "EVAL \"redis.call('DEL', 'k') while true do end\" 0";
     let replies = client.call(&format!("SET k 7; MULTI; INCR k; GET k; {script}; EXEC; INCR k"));

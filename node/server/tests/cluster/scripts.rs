@@ -76,7 +76,7 @@ fn killed_script_with_irreversible_writes_leaves_none_and_costs_a_failover() {
 
 #[test]
 fn time_limit_rolls_back_the_whole_transaction_on_a_single_node() {
-    let machine = Machine::start(1, &["--script-time-limit", "20"]);
+    let machine = Machine::start(1, &["--script-time-limit", "2000"]);
     let mut client = machine.connect();
     assert_eq!(client.query(&["SET", "key", "committed"]), "OK");
     assert_eq!(client.query(&["MULTI"]), "OK");
