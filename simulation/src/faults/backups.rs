@@ -1,14 +1,16 @@
 //! Backups, and outages of the volume that holds the log archive.
 
+use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_consensus::GroupStatus;
 use quoris_resp::Reply;
 use quoris_types::LogIndex;
 use tokio::time::timeout;
 
-use super::{Fault, lasting, pick_index};
+use super::{Fault, pick_index};
 use crate::client::connect;
 use crate::harness::Harness;
 use crate::invariants::restore::Backup;
@@ -32,13 +34,51 @@ pub fn take_from_any_member(harness: &mut Harness) {
     member.into_iter().for_each(|index| TakeBackup(index).begin(harness));
 }
 
-/// The archive's volume is full.
+/// The archive's volume is full while the leaders compact their logs. They must retain the entries
+/// that are not archived.
+#[derive(Debug, Default)]
+struct ArchiveOutage {
+    /// The leaders and their state at the start of the outage.
+    leaders: RefCell<Vec<(usize, GroupStatus)>>,
+}
+
 pub fn archive_outage(_: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
-    lasting(
-        "ArchiveOutage".to_owned(),
-        |harness| harness.nodes.shared_disk().set_full(true),
-        |harness| harness.nodes.shared_disk().set_full(false),
-    )
+    Rc::new(ArchiveOutage::default())
+}
+
+impl Fault for ArchiveOutage {
+    fn begin(&self, harness: &mut Harness) {
+        harness.nodes.shared_disk().set_full(true);
+        for (index, node) in harness.nodes.members().filter(|(_, node)| node.shard.is_leader()) {
+            self.leaders.borrow_mut().push((index, node.shard.status()));
+            harness.nodes.trigger_snapshot(index);
+        }
+    }
+
+    fn check(&self, harness: &Harness) -> Result<(), String> {
+        for (index, before) in self.leaders.borrow().iter() {
+            let Some(node) = harness.nodes.machine(*index).running_server() else { continue };
+            let archive = node.shard.try_group().and_then(|group| group.archive_status());
+            let (Some(archived), now) = (archive.and_then(|it| it.last), node.shard.status())
+            else {
+                continue;
+            };
+            // A node that is no longer the leader may have installed a snapshot, which also purges.
+            if now.raft_state == before.raft_state
+                && let Some(purged) = now.purged.map(|position| position.index)
+                && Some(purged) > before.snapshot.map(|position| position.index)
+                && purged > archived
+            {
+                return Err(format!("node{index} has purged {purged}, but archived {archived}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn end(&self, harness: &mut Harness) {
+        self.leaders.take();
+        harness.nodes.shared_disk().set_full(false);
+    }
 }
 
 impl Fault for TakeBackup {

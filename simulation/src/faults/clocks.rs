@@ -2,8 +2,9 @@
 //! time leader leases), and mismatched node timeouts. They may change when keys expire, but must
 //! not break any other guarantee.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::network::set_isolated;
 use super::{Fault, describe, event, lasting, pick_index};
@@ -22,6 +23,8 @@ const DRIFT_MAX_PER_MILLE: u64 = 95;
 const TIMEOUT_DIRECTIVE: &str = "cluster-node-timeout";
 /// The values of `cluster-node-timeout` that nodes are restarted with.
 const TIMEOUTS_MS: [u64; 3] = [200, 400, 1600];
+/// Exceeds every lease that a follower has granted before a restart.
+const LEASE_RENEWAL_TIME: Duration = Duration::from_secs(2);
 
 /// The leader is partitioned from its peers while clients still reach it, so that it relies on its
 /// lease. Its clock drifts, and its followers may restart with another timeout.
@@ -30,6 +33,11 @@ struct IsolateLeader {
     /// The drift of the leader's boot clock, in parts per thousand.
     drift: i32,
     followers_timeout_ms: Option<u64>,
+    /// The time from the restart of the followers to the partition. It decides whether the lease
+    /// was granted with their old timeout or with the new one.
+    delay: Duration,
+    /// The simulated time of a partition that has not begun yet.
+    isolate_at: Cell<Option<Duration>>,
     /// The isolated nodes, which are reconnected when the fault ends.
     leaders: RefCell<Vec<usize>>,
 }
@@ -49,7 +57,10 @@ pub fn change_timeouts(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
 pub fn isolate_leader(rng: &mut Random, _: ClusterSpec) -> Rc<dyn Fault> {
     let drift = random_offset(rng, DRIFT_MAX_PER_MILLE) as i32;
     let followers_timeout_ms = random_timeout_change(rng);
-    Rc::new(IsolateLeader { drift, followers_timeout_ms, leaders: RefCell::default() })
+    let is_delayed = followers_timeout_ms.is_some() && rng.percent(40);
+    let delay = if is_delayed { LEASE_RENEWAL_TIME } else { Duration::ZERO };
+    let (isolate_at, leaders) = Default::default();
+    Rc::new(IsolateLeader { drift, followers_timeout_ms, delay, isolate_at, leaders })
 }
 
 /// Picks a new node timeout in milliseconds, or `None` to leave it unchanged.
@@ -60,7 +71,6 @@ fn random_timeout_change(rng: &mut Random) -> Option<u64> {
 impl Fault for IsolateLeader {
     fn begin(&self, harness: &mut Harness) {
         let leaders = harness.nodes.leaders();
-        set_isolated(harness, &leaders, true);
         for node in 0..harness.nodes.machines().len() {
             if leaders.contains(&node) {
                 harness.nodes.set_drift(node, harness.sim.elapsed(), self.drift);
@@ -69,6 +79,19 @@ impl Fault for IsolateLeader {
             }
         }
         self.leaders.replace(leaders);
+        self.isolate_at.set(Some(harness.sim.elapsed() + self.delay));
+        self.after_step(harness);
+    }
+
+    fn after_step(&self, harness: &mut Harness) {
+        if self.isolate_at.get().is_some_and(|time| time <= harness.sim.elapsed()) {
+            self.isolate_at.set(None);
+            set_isolated(harness, &self.leaders.borrow(), true);
+        }
+    }
+
+    fn extra_duration(&self) -> Duration {
+        self.delay
     }
 
     fn end(&self, harness: &mut Harness) {
