@@ -104,28 +104,25 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a leader pops for a silent gateway",
         arguments: "--profile maintenance --workload exactly-once",
-        file: "node/gateway/src/session/pop_lease.rs",
+        file: "node/forwarding/src/leader/pop_lease.rs",
         original: "now >= at",
         replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
         description: "a gateway sends executed commands again",
         arguments: "--profile outages --workload exactly-once",
-        file: "node/gateway/src/standalone/stream.rs",
-        original: "match records.get(&(client, number))",
+        file: "node/forwarding/src/gateway/client/receive.rs",
+        original: "match records.get(&(self.id, request.number))",
         replacement: "ORIGINAL.filter(|_| !ENABLED)",
     },
     Mutant {
         description: "a gateway's requests are settled before its previous stream is fenced",
         arguments: "--profile outages --workload exactly-once",
-        file: "node/gateway/src/proxy/mod.rs",
-        original: "let change = SessionChange::Open {",
-        replacement: "if ENABLED && service.sessions().epochs().any(|(id, _)| id == *session) {
-                let executed = service.sessions().executed(*session).map(to_wire).collect();
-                let body = Some(leader_message::Body::Opened(wire::Opened { executed, ..Default::default() }));
-                self.stream.outbox.push(wire::LeaderMessage { client: 0, body }, 0);
-                let (session, epoch, outstanding) = (*session, *epoch, outstanding.collect());
-                drop(service.change_sessions(&SessionChange::Open { session, epoch, previous_epoch: 0, outstanding }));
+        file: "node/gateway/src/forwarding/inbound.rs",
+        original: "let fence =",
+        replacement: "if ENABLED && service.sessions().epochs().any(|(id, _)| id == session) {
+                self.stream.borrow_mut().confirm(open.epoch, service.sessions().executed(session), false);
+                drop(service.change_sessions(&Stream::fence(&wire::Open { previous_epoch: 0, ..open })));
                 return true;
             }
             ORIGINAL",
@@ -161,14 +158,14 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a gateway resends a request in doubt when another shard's stream opens",
         arguments: "--profile migrations --workload exactly-once",
-        file: "node/gateway/src/standalone/stream.rs",
-        original: "it.borrow().shard == Some(shard)",
-        replacement: "ENABLED || ORIGINAL",
+        file: "node/forwarding/src/gateway/client/receive.rs",
+        original: "it.shard == settlement.shard",
+        replacement: "(ENABLED || ORIGINAL)",
     },
     Mutant {
         description: "a gateway in another shard misses the messages of a failed leader",
         arguments: "--profile migrations --workload exactly-once",
-        file: "node/gateway/src/proxy/feed.rs",
+        file: "node/forwarding/src/leader/mod.rs",
         original: "missed.into_iter()",
         replacement: "ORIGINAL.filter(|_| !ENABLED)",
     },

@@ -124,7 +124,6 @@ impl Server {
             sealed_slots: shard.sealed_slot_count(),
             cross_slot: self
                 .gateway
-                .forwarder
                 .cross_slot
                 .counts(self.gateway.cluster.view.topology().colocation()),
             ..health

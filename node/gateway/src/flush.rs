@@ -21,7 +21,7 @@ pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
     let flushes = poll_fn(move |cx| {
         // Group commit must see the writes of this node's standalone clients, or it takes them for
         // idle. Their proxies run before this task is polled again.
-        has_yielded = !has_yielded && gateway.forwarder.has_local_backlog();
+        has_yielded = !has_yielded && gateway.forwarder.borrow().has_local_backlog();
         if has_yielded {
             cx.waker().wake_by_ref();
             return Poll::Pending;

@@ -13,10 +13,10 @@ use quoris_shard_api::{
 };
 use tokio::time::Instant;
 
+use crate::forwarding::feed;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
-use crate::proxy::feed;
 use crate::replies::Replies;
 use crate::scripts::HeldCalls;
 use crate::session::{CloseState, ConnectionState, Kind, Proxy, Session};
@@ -39,7 +39,8 @@ impl Client for Session {
     }
 
     fn is_reachable(&self) -> bool {
-        self.proxy().is_none_or(|proxy| !proxy.stream.pop_lease.has_expired(Instant::now()))
+        self.proxy()
+            .is_none_or(|proxy| proxy.stream.borrow().serves_blocked_clients(Instant::now()))
     }
 
     #[inline]
@@ -61,7 +62,7 @@ impl Client for Session {
 
     #[inline]
     fn forwarded_request(&self) -> Option<ForwardedRequest> {
-        self.proxy()?.request.get()
+        self.proxy()?.state.borrow().request()
     }
 }
 
@@ -250,7 +251,7 @@ impl Gateway {
     fn resume_blocked_client(&self, session: &Rc<Session>, reason: Option<UnblockReason>) {
         let reason = match (session.proxy(), reason) {
             (Some(proxy), Some(UnblockReason::OutcomeUnknown)) => {
-                return proxy.stream.outbox.close();
+                return proxy.stream.borrow_mut().close();
             }
             // After an empty response, the gateway sends the command again or closes its client.
             (Some(_), Some(UnblockReason::RoleChange | UnblockReason::Disconnected)) => None,

@@ -13,16 +13,19 @@ use quoris_config::{Config, MaxMemoryPolicy};
 use quoris_engine::scripting::ScriptHooks;
 use quoris_engine::{Args, CommandError, ReadParams, Result};
 use quoris_env::Clock;
+use quoris_forwarding::gateway::Forwarder;
+use quoris_forwarding::leader;
 use quoris_resp::{Limits, Writer};
 use quoris_shard_api::{CommandInfo, ShardService, UnblockReason};
 use quoris_topology::NodeId;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::acl::{Acl, AclParts};
 use crate::chunk::Chunk;
 use crate::client_info::LineContext;
 use crate::clients::Clients;
-use crate::forwarder::Forwarder;
+use crate::cross_slot::CrossSlotStats;
 use crate::hooks::{NodeCommands, Outcome, RedisReplicas};
 use crate::min_replicas::MinReplicas;
 use crate::node_error;
@@ -33,7 +36,7 @@ use crate::pubsub::{Hub, PubSub};
 use crate::registry::{CommandEntry, Registry, RenameError, RenamedCommands};
 use crate::routing::{KeySlots, Routes, Routing};
 use crate::scripts::NodeScriptHooks;
-use crate::session::{InboundStream, READ_BUFFER_BYTES, Session};
+use crate::session::{READ_BUFFER_BYTES, Session};
 use crate::socket::Ports;
 use crate::stats::Stats;
 use crate::tasks::Tasks;
@@ -57,9 +60,14 @@ pub struct Gateway {
     /// Clients that wait for a leader, a lease or the end of a pause.
     pub parked: Rc<ParkedClients>,
     /// Sends the commands of standalone clients to the leaders.
-    pub forwarder: Rc<Forwarder>,
+    pub forwarder: Rc<RefCell<Forwarder>>,
+    /// Signals that a standalone client waits for a leader.
+    pub(crate) client_held: Notify,
+    /// Signals that a shard may have another leader.
+    pub(crate) leader_changed: Notify,
+    pub cross_slot: CrossSlotStats,
     /// On the leader, the streams of gateways by session.
-    pub(crate) inbound_streams: RefCell<BTreeMap<u64, Rc<InboundStream>>>,
+    pub(crate) inbound_streams: RefCell<BTreeMap<u64, Rc<RefCell<leader::Stream>>>>,
     /// The gateway that the Sentinel port reports as the master, once one has been ready.
     pub(crate) sentinel_master: Cell<Option<NodeId>>,
     pub acl: Acl,
@@ -136,19 +144,10 @@ pub struct ReplicaParts {
 }
 
 impl Gateway {
-    /// The size of the chunks on a forwarding stream with `peer`. One within this node needs none.
-    pub(crate) fn chunk_bytes_for(&self, peer: quoris_types::RaftId) -> usize {
-        if peer == self.cluster.view.raft_id() {
-            usize::MAX
-        } else {
-            self.clients.limits.replication.message_bytes
-        }
-    }
-
     /// The memory of the clients, and of the replies and messages on their way to other nodes.
     pub fn buffer_bytes(&self) -> usize {
         let forwarded: usize =
-            self.inbound_streams.borrow().values().map(|it| it.outbox.bytes()).sum();
+            self.inbound_streams.borrow().values().map(|it| it.borrow().backlog_bytes()).sum();
         self.clients.memory_bytes()
             + forwarded
             + self.pubsub.relay_bytes()
@@ -178,10 +177,7 @@ impl Gateway {
             let service = new_service(gateway.clone(), &registry, script_hooks.clone());
             let clients =
                 Rc::new(Clients::new(config.clone(), stats.clone(), service.clone(), limits));
-            let forwarder = Rc::new(Forwarder::new(
-                cluster.view.shard_id(),
-                limits.buffers.partial_reply_bytes,
-            ));
+            let forwarder = Rc::new(RefCell::new(Forwarder::new(cluster.view.shard_id())));
             let hub = Rc::new(Hub::new(clients.clone()));
             let instruments = Rc::new(Instruments::new(
                 &config.borrow(),
@@ -224,6 +220,9 @@ impl Gateway {
                 )),
                 tracking: Tracking::new(config.clone(), clients.clone(), service.clone()),
                 forwarder,
+                client_held: Notify::new(),
+                leader_changed: Notify::new(),
+                cross_slot: CrossSlotStats::default(),
                 inbound_streams: RefCell::default(),
                 sentinel_master: Cell::default(),
                 config,
@@ -250,6 +249,7 @@ impl Gateway {
         });
         gateway.configure_requests(&gateway.config.borrow());
         gateway.acl.apply_replicated(&gateway.cluster.view.topology());
+        gateway.update_forwarding();
         gateway
     }
 
@@ -274,7 +274,7 @@ impl Gateway {
         let Some(commands) = self.node_commands.upgrade() else { return Ok(Outcome::Close) };
         let outcome = commands.run(entry.command_index, session, args, reply);
         if session.standalone().is_some() && entry.changes_client_settings() {
-            self.forwarder.on_settings_changed(session);
+            self.forward_settings(session);
         }
         outcome
     }
@@ -403,7 +403,7 @@ impl Gateway {
     pub fn unwatch(&self, session: &Session) {
         session.accounting.watch_bytes.set(0);
         match session.standalone() {
-            Some(client) => client.borrow_mut().watch = None,
+            Some(client) => client.borrow_mut().unwatch(),
             None => self.service.unwatch(session.id),
         }
     }
@@ -411,7 +411,7 @@ impl Gateway {
     /// Unblocks a client without serving it; see [`Blocking::unblock`](quoris_shard_api::Blocking::unblock).
     pub fn unblock(&self, session: &Session, reason: UnblockReason) -> bool {
         match session.standalone() {
-            Some(_) => self.forwarder.unblock(session, reason),
+            Some(client) => client.borrow_mut().unblock(&mut self.forwarder.borrow_mut(), reason),
             None => self.service.unblock(session.id, reason),
         }
     }
@@ -423,7 +423,9 @@ impl Gateway {
         self.tracking.stop(session);
         self.discard_transaction(session);
         self.service.cancel_blocking(session.id);
-        self.forwarder.on_disconnect(session);
+        if let Some(client) = session.standalone() {
+            client.borrow_mut().disconnect(&mut self.forwarder.borrow_mut());
+        }
         self.redis_replicas.on_disconnect(session);
         session.auth.guard.take();
         self.clients.remove(session);
@@ -437,20 +439,20 @@ impl Gateway {
         self.cluster.fitness.as_gateway(GatewayConditions {
             has_standalone_port: self.ports.get().main_standalone() != 0,
             is_loading: self.service.state(Instant::now()).is_loading,
-            is_draining: self.forwarder.is_draining(),
-            disconnected_for: self.forwarder.disconnected_for(),
+            is_draining: self.forwarder.borrow().is_draining(),
+            disconnected_for: self.forwarder.borrow().disconnected_for(Instant::now()),
         })
     }
 
     /// Ends the streams of all gateways, which then look for the leader again.
     pub(crate) fn close_inbound_streams(&self) {
-        self.inbound_streams.borrow().values().for_each(|stream| stream.outbox.close());
+        self.inbound_streams.borrow().values().for_each(|stream| stream.borrow_mut().close());
     }
 
     /// Retries the requests that wait for a leader.
     pub(crate) fn on_leader_change(&self) {
         self.parked.resume_leaderless();
-        self.forwarder.leader_changed.notify_waiters();
+        self.leader_changed.notify_waiters();
     }
 
     /// Returns what `CLIENT LIST` needs to describe clients.
@@ -469,14 +471,10 @@ impl Gateway {
         self.pubsub.hub.unsubscribe_migrated(&*self.routing.routes());
         self.refresh_owned_slots();
         self.acl.apply_replicated(&self.cluster.view.topology());
-        // A gateway that lags behind would forward commands that are now denied.
-        let streams = self.inbound_streams.borrow();
-        let outdated = streams.values().filter(|stream| stream.acl_version < self.acl.version());
-        outdated.for_each(|stream| stream.outbox.close());
+        self.update_forwarding();
         if self.check_membership().is_err() {
             self.close_standalone_subscribers(|_| true);
         }
-        self.forwarder.topology_changed.notify_one();
     }
 
     /// Disconnects the subscribers of the standalone port that may have missed a message.

@@ -19,7 +19,7 @@
 //! # Loss of leadership
 //!
 //! A batch that provably never reached the log is answered with `-MOVED` or `-TRYAGAIN`. Any other
-//! failed batch gets an "outcome unknown" error. Only on the standalone port (`standalone`) does the
+//! failed batch gets an "outcome unknown" error. Only on the standalone port (`forwarding`) does the
 //! gateway retry on a client's behalf.
 //!
 //! # Terms
@@ -35,12 +35,11 @@
 //!
 //! ```text
 //! request path   connection, dispatch, flush, frontend, replies, scripts, transactions,
-//!                standalone, proxy, sentinel
+//!                forwarding, sentinel
 //! composition    gateway
-//! components     acl, notifications, tracking, pubsub, observe, parking, forwarder
+//! components     acl, notifications, tracking, pubsub, observe, parking
 //! clients        clients, session, unauthenticated
-//! values         registry, routing, users, stats, trace, socket, tls, node_error, outbox,
-//!                split, cross_slot
+//! values         registry, routing, users, stats, trace, socket, tls, node_error, cross_slot
 //! ```
 //!
 //! The gateway reaches its shard only through [`Gateway::service`], so it has no access to a
@@ -56,7 +55,7 @@ mod connection;
 mod cross_slot;
 mod dispatch;
 mod flush;
-mod forwarder;
+mod forwarding;
 mod frontend;
 mod gateway;
 mod hooks;
@@ -65,10 +64,8 @@ mod min_replicas;
 pub mod node_error;
 mod notifications;
 pub mod observe;
-mod outbox;
 mod parking;
 pub mod process;
-mod proxy;
 pub mod pubsub;
 pub mod registry;
 mod release;
@@ -78,8 +75,6 @@ mod scripts;
 mod sentinel;
 pub mod session;
 mod socket;
-mod split;
-mod standalone;
 mod stats;
 mod tasks;
 mod tls;
@@ -92,7 +87,6 @@ pub mod users;
 pub use self::clients::Clients;
 pub use self::connection::{ListenError, Listener, Listeners, UnixSocket};
 pub use self::cross_slot::CrossSlotStats;
-pub use self::forwarder::{Forwarder, ForwardingStats};
 pub use self::gateway::{Gateway, GatewayConfig, GatewayParts, ReplicaParts};
 pub use self::hooks::{NodeCommands, Outcome, RedisReplicas};
 pub use self::min_replicas::MinReplicas;

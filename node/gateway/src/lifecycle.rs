@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::gateway::Gateway;
 use crate::pubsub::{self, InboundStreams};
-use crate::session::{Session, Status};
-use crate::{flush, proxy, release, sentinel, standalone};
+use crate::session::Session;
+use crate::{flush, forwarding, release, sentinel};
 
 /// How long [`Gateway::close`] waits for the connection tasks.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,16 +26,12 @@ impl Gateway {
         tasks.spawn_local(Rc::clone(&self.pubsub.hub).announce_subscriber_counts());
         tasks.spawn_local(Rc::clone(&self.clients).enforce_authentication_timeout());
         tasks.spawn_local(Rc::clone(&self.tasks).spawn_queued());
-        tasks.spawn_local(proxy::expire_sessions(Rc::clone(self)));
         tasks.spawn_local(release::release_clients(Rc::clone(self)));
         let ports = self.ports.get();
         if ports.main_standalone() != 0 || ports.has_sentinel() {
             tasks.spawn_local(sentinel::monitor(Rc::clone(self)));
         }
-        if ports.main_standalone() != 0 {
-            tasks.spawn_local(standalone::maintain_streams(Rc::clone(self)));
-            tasks.spawn_local(standalone::retry_held_commands(Rc::clone(self)));
-        }
+        forwarding::start_tasks(self, tasks);
     }
 
     /// Closes all connections. Waits for their tasks to end, because their
@@ -54,27 +50,29 @@ impl Gateway {
     /// Takes the standalone port out of service. Commands in flight are still answered. A blocked
     /// client is closed once its leader has confirmed that it was not served.
     pub fn drain_standalone_port(&self) {
-        self.forwarder.drain();
+        self.forwarder.borrow_mut().drain();
         sentinel::update(self);
-        for session in self.clients.list() {
-            self.forwarder.unblock(&session, UnblockReason::Disconnected);
+        for session in self.clients.list().iter().filter(|it| it.is_standalone()) {
+            self.unblock(session, UnblockReason::Disconnected);
         }
     }
 
     /// Whether every accepted command has been answered.
     pub fn is_drained(&self) -> bool {
-        self.forwarder.held_count() == 0 && self.clients.flusher.is_idle() && !self.owes_replies()
+        self.forwarder.borrow().held().len() == 0
+            && self.clients.flusher.is_idle()
+            && !self.owes_replies()
     }
 
     /// Whether closing all connections could lose the reply to a command that is executed, such as
     /// a popped element.
     pub fn owes_replies(&self) -> bool {
         let is_owed_reply = |session: &Rc<Session>| {
-            let status = session.standalone().map(|client| client.borrow().status);
+            let is_in_flight = session.standalone().is_some_and(|it| it.borrow().is_in_flight());
             let has_output =
                 session.transport.output_bytes() > 0 || session.transport.is_write_blocked();
             let is_feed = session.is_subscriber() || session.replica_link.borrow().is_some();
-            matches!(status, Some(Status::Sent | Status::InDoubt)) || has_output && !is_feed
+            is_in_flight || has_output && !is_feed
         };
         !self.service.is_idle() || self.clients.list().iter().any(is_owed_reply)
     }

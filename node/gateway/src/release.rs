@@ -56,8 +56,7 @@ async fn release(gateway: &Gateway, reason: Unfit) {
         sleep(DRAIN_POLL_INTERVAL).await;
     }
     close(Session::is_standalone);
-    gateway.forwarder.stats.client_releases.update(|count| count + 1);
-    gateway.forwarder.end_drain();
+    gateway.forwarder.borrow_mut().end_drain();
     // Releases the closed sessions that the drain has parked.
     gateway.parked.retry_paused();
 }

@@ -5,10 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::Result;
-use quoris_proto::forwarding as wire;
-use quoris_proto::forwarding::leader_message::Body;
-use quoris_resp::{Writer, split_reply};
-use quoris_shard_api::error::SCRIPT_ABORTED;
+use quoris_resp::Writer;
 use quoris_shard_api::{Call, Outcome, Rejection, ReplySink, Writers};
 use tokio::time::Instant;
 
@@ -17,7 +14,7 @@ use crate::command_timer::CommandTimer;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
-use crate::session::{Proxy, Session, apply_reply_mode};
+use crate::session::{Session, apply_reply_mode};
 use crate::transactions::run_queued_node_command;
 
 /// The gateway's [`ReplySink`].
@@ -143,7 +140,7 @@ impl ReplySink<Session> for Replies<'_> {
     fn reject(&mut self, call: &Call<'_, Session>, rejection: Rejection, output: &mut Vec<u8>) {
         let (gateway, session) = (self.gateway, call.client);
         if let Some(proxy) = session.proxy() {
-            return reject_forwarded(proxy, rejection, output);
+            return proxy.with(|state, stream| state.on_rejected(stream, rejection, output));
         }
         let error = match rejection {
             Rejection::Stopped(error) => error,
@@ -194,20 +191,4 @@ impl ReplySink<Session> for Replies<'_> {
         self.gateway.tracking.end_items();
         self.writers
     }
-}
-
-/// Ends the stream of a forwarded command that has no result. Its gateway learns the outcome from
-/// the next one. `output` holds the replies to the request's earlier commands.
-#[cold]
-fn reject_forwarded(proxy: &Proxy, rejection: Rejection, output: &[u8]) {
-    let rejected_count = proxy.rejected_count.replace(proxy.rejected_count.get() + 1);
-    if let Rejection::Stopped(error) = rejection
-        && error != SCRIPT_ABORTED
-    {
-        // If it were sent again, it would have to be stopped on every leader.
-        let answered = std::iter::successors(split_reply(output), |(_, rest)| split_reply(rest));
-        let position = (answered.count() + rejected_count) as u64;
-        proxy.send(Body::Stopped(wire::Stopped { position, error: error.as_str().to_owned() }), 0);
-    }
-    proxy.stream.outbox.close();
 }

@@ -37,7 +37,11 @@ impl Stream {
             if is_probe {
                 let body = Some(gateway_message::Body::Probe(wire::Probe {}));
                 let messages = vec![wire::GatewayMessage { client: 0, body }];
-                let _ = probe_replies.unbounded_send(wire::GatewayFrame { open: None, messages });
+                let _ = probe_replies.unbounded_send(wire::GatewayFrame {
+                    open: None,
+                    flow: None,
+                    messages,
+                });
             }
             std::future::ready(!is_probe)
         });
@@ -67,9 +71,11 @@ impl Stream {
         ];
         let messages = bodies.map(|body| wire::GatewayMessage { client, body: Some(body) });
         // The stream may have been closed.
-        let _ = self
-            .requests
-            .unbounded_send(wire::GatewayFrame { open: None, messages: messages.into() });
+        let _ = self.requests.unbounded_send(wire::GatewayFrame {
+            open: None,
+            flow: None,
+            messages: messages.into(),
+        });
     }
 
     async fn call(&mut self, client: u64, commands: &'static str) -> String {

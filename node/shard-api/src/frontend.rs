@@ -32,8 +32,8 @@ pub trait Client: 'static {
     /// Whether it will send further requests. Only such a client blocks or is served.
     fn is_open(&self) -> bool;
 
-    /// Whether a reply is likely to reach it. Otherwise it stays blocked, but nothing is popped for
-    /// it until [`Blocking::retry_blocked`](crate::Blocking::retry_blocked) or the next push.
+    /// Whether a reply is likely to reach it, and its permissions are known. Otherwise it stays blocked
+    /// until [`Blocking::retry_blocked`](crate::Blocking::retry_blocked) or the next push.
     fn is_reachable(&self) -> bool {
         true
     }

@@ -82,8 +82,11 @@ async fn connect(context: &Context, node: usize) -> Option<Connection<TcpStream>
 async fn write(mut context: Context, node: usize, timeout_ms: u64, sent: &SentMessages) {
     let (machine, mut generation) = (Rc::clone(&context.machines[node]), 0);
     let server = || machine.running_server().map(|server| Rc::downgrade(&server));
-    let stream_count =
-        || machine.running_server().map_or(0, |it| it.gateway.forwarder.stats.streams_opened.get());
+    let stream_count = || {
+        machine
+            .running_server()
+            .map_or(0, |it| it.gateway.forwarder.borrow().stats().streams_opened)
+    };
     while !context.stop.get() {
         let started_as = server();
         let earlier_releases = client_releases(&machine);
@@ -137,13 +140,14 @@ async fn write(mut context: Context, node: usize, timeout_ms: u64, sent: &SentMe
 
 /// How often the node has closed its clients because it was unfit as a gateway.
 fn client_releases(machine: &Machine) -> u64 {
-    machine.running_server().map_or(0, |it| it.gateway.forwarder.stats.client_releases.get())
+    machine.running_server().map_or(0, |it| it.gateway.forwarder.borrow().stats().client_releases)
 }
 
 /// Whether the node refuses new clients, or is closing the current ones.
 fn is_unfit(machine: &Machine) -> bool {
     machine.running_server().is_some_and(|it| {
-        it.gateway.cluster.fitness.as_member().is_err() || it.gateway.forwarder.is_draining()
+        it.gateway.cluster.fitness.as_member().is_err()
+            || it.gateway.forwarder.borrow().is_draining()
     })
 }
 

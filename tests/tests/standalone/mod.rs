@@ -8,6 +8,7 @@ mod containment;
 mod copies;
 mod directives;
 mod exactly_once;
+mod forwarding;
 mod frameworks;
 mod gray_failures;
 mod hotkeys;

@@ -119,7 +119,7 @@ fn get(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
 
 fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.stats.reset();
-    cx.gateway.forwarder.cross_slot.reset();
+    cx.gateway.cross_slot.reset();
     cx.gateway.instruments.slots.reset();
     cx.server.defrag.keys_moved.set(0);
     cx.server.shard.reset_stats();
@@ -395,7 +395,11 @@ fn apply_change(server: &Server, change: &Change, reload_tls: bool) -> Result<()
     server.gateway.stats.tracks_latency.set(config.latency_tracking());
     server.gateway.instruments.configure(&config);
     server.gateway.notifications.configure(&config);
-    server.gateway.forwarder.request_keyspace_events(server.gateway.notifications.events());
+    server
+        .gateway
+        .forwarder
+        .borrow_mut()
+        .request_keyspace_events(server.gateway.notifications.events());
     Ok(())
 }
 

@@ -213,8 +213,8 @@ impl Acl {
                 let args = Args::new(command, &spans);
                 denial(&session, self.registry.find(&args)?, &args)
             });
-            if let Some(reason) = reason {
-                self.forwarder.unblock(&session, reason);
+            if let Some((client, reason)) = session.standalone().zip(reason) {
+                client.borrow_mut().unblock(&mut self.forwarder.borrow_mut(), reason);
             }
         }
     }

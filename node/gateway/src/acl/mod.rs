@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use quoris_config::{Config, PrincipalKind};
 use quoris_env::Clock;
+use quoris_forwarding::gateway::Forwarder;
 use quoris_shard_api::ShardService;
 use quoris_topology::{ByteString, Topology, UserEntry};
 
@@ -35,7 +36,6 @@ use self::lease::Lease;
 pub use self::log::{Context, Log, Reason};
 pub(crate) use self::requirement::Requirement;
 use crate::clients::Clients;
-use crate::forwarder::Forwarder;
 use crate::observe::Instruments;
 use crate::pubsub::Hub;
 use crate::registry::Registry;
@@ -59,7 +59,7 @@ pub struct Acl {
     registry: Rc<Registry>,
     clients: Rc<Clients>,
     service: Rc<dyn ShardService<Session>>,
-    forwarder: Rc<Forwarder>,
+    forwarder: Rc<RefCell<Forwarder>>,
     stats: Rc<Stats>,
     instruments: Rc<Instruments>,
     clock: Rc<dyn Clock>,
@@ -85,7 +85,7 @@ pub(crate) struct AclParts {
     pub(crate) registry: Rc<Registry>,
     pub(crate) clients: Rc<Clients>,
     pub(crate) service: Rc<dyn ShardService<Session>>,
-    pub(crate) forwarder: Rc<Forwarder>,
+    pub(crate) forwarder: Rc<RefCell<Forwarder>>,
     pub(crate) stats: Rc<Stats>,
     pub(crate) instruments: Rc<Instruments>,
     pub(crate) clock: Rc<dyn Clock>,
@@ -204,6 +204,7 @@ impl Acl {
     /// needs no password.
     pub fn set_user(&self, session: &Session, user: Rc<User>, is_authenticated: bool) {
         session.auth.set_user(user, is_authenticated);
+        session.standalone().inspect(|client| client.borrow_mut().invalidate_settings());
         if self.lacks_lease(session) {
             session.auth.restrict();
         }

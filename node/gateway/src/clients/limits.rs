@@ -79,6 +79,16 @@ impl Clients {
         used + 2 * bytes <= (budget / 3).min(4 * self.limits.buffers.partial_reply_bytes)
     }
 
+    /// Whether memory is short because of unread replies, and `incoming_bytes` of replies that are
+    /// arriving from another node.
+    pub(crate) fn is_filled_with_output(&self, incoming_bytes: usize) -> bool {
+        let available = self.memory_bytes().saturating_add(self.memory.headroom() as usize);
+        let limit = self.client_memory_limit().unwrap_or(usize::MAX).min(available / 2);
+        let unread =
+            || self.by_id.borrow().values().map(|it| it.transport.output_capacity()).sum::<usize>();
+        self.memory_bytes() + incoming_bytes > limit / 2 && unread() + incoming_bytes > limit / 8
+    }
+
     /// Whether more of a large, incomplete request may be read. Once clients use a third of their
     /// budget, one at a time may continue, so that TCP slows the others down.
     pub(crate) fn admits_input(&self, session: &Session) -> bool {

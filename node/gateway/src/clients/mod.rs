@@ -6,11 +6,13 @@ mod output;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quoris_config::Config;
 use quoris_env::{SizeLimits, next_tick};
 use quoris_shard_api::Memory;
+use tokio::sync::Semaphore;
 
 pub(crate) use self::limits::LARGE_OUTPUT_BYTES;
 use self::output::Flusher;
@@ -31,6 +33,8 @@ pub struct Clients {
     pub limits: SizeLimits,
     pub(crate) unauthenticated: Unauthenticated,
     pub(crate) flusher: Flusher,
+    /// The unreserved bytes for the replies to commands that are split among shards.
+    pub(crate) partial_replies: Arc<Semaphore>,
     buffer_pool: RefCell<Vec<Vec<u8>>>,
     by_id: RefCell<BTreeMap<u64, Rc<Session>>>,
     /// The sessions of clients that other gateways hold. They do not count as clients.
@@ -59,6 +63,7 @@ impl Clients {
             memory,
             limits,
             flusher: Flusher::default(),
+            partial_replies: Arc::new(Semaphore::new(limits.buffers.partial_reply_bytes)),
             buffer_pool: RefCell::default(),
             by_id: RefCell::default(),
             proxies: RefCell::default(),
@@ -99,6 +104,7 @@ impl Clients {
     pub(crate) fn remove(&self, session: &Session) {
         self.sentinel_count.update(|count| count - usize::from(session.is_sentinel()));
         self.table_of(session).borrow_mut().remove(&session.id);
+        session.accounting.reply_reservation.take();
         self.set_memory_usage(session, 0);
     }
 

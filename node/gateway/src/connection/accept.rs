@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::{AbortHandle, Abortable};
 use quoris_engine::CommandError;
 use quoris_env::Transport;
+use quoris_forwarding::gateway::Client;
 use tokio::io::{AsyncWriteExt as _, DuplexStream};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::Instant;
@@ -195,7 +196,7 @@ fn start_session(gateway: &Rc<Gateway>, stream: impl Socket + 'static, info: Con
     let id = gateway.clients.next_id();
     let origin = match info.kind {
         ListenerKind::Cluster => Origin::Cluster,
-        ListenerKind::Standalone => Origin::Standalone(Box::default()),
+        ListenerKind::Standalone => Origin::Standalone(Box::new(Client::new(id).into())),
         // Clients that may need no password must not take all slots.
         ListenerKind::Sentinel if gateway.clients.sentinel_count() >= config.maxclients() / 2 => {
             return reject(gateway, stream, node_error::MAX_CLIENTS);

@@ -26,6 +26,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use quoris_forwarding::gateway::Status;
 use quoris_shard_api::UnblockReason;
 use tokio::io::ReadBuf;
 use tokio::time::{Instant, Sleep, sleep};
@@ -34,8 +35,8 @@ pub use self::listeners::{ListenError, Listener, Listeners};
 pub use self::unix_socket::UnixSocket;
 use crate::dispatch::{Progress, process_input};
 use crate::gateway::Gateway;
-use crate::session::{CloseState, ConnectionState, READ_BUFFER_BYTES, Session, Status};
-use crate::{sentinel, standalone};
+use crate::session::{CloseState, ConnectionState, READ_BUFFER_BYTES, Session};
+use crate::{forwarding, sentinel};
 
 /// Limit on input buffered while a command waits to run or runs asynchronously.
 const READ_AHEAD_BYTES: usize = 1 << 20;
@@ -145,8 +146,10 @@ impl Connection<'_> {
             return sentinel::process_input(self.gateway, self.session, input);
         }
         let progress = process_input(self.gateway, self.session, input, now);
-        if self.session.standalone().is_some_and(|client| !client.borrow().units.is_empty()) {
-            standalone::start(self.gateway, self.session, now);
+        if let Some(client) = self.session.standalone()
+            && client.borrow_mut().start(&self.gateway.forwarder.borrow(), now)
+        {
+            forwarding::advance(self.gateway, self.session);
         }
         progress
     }
@@ -212,7 +215,7 @@ impl Connection<'_> {
     fn poll_parked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let (gateway, session) = (self.gateway, self.session);
         let is_throttled =
-            || session.standalone().is_some_and(|it| it.borrow().status == Status::Throttled);
+            || session.standalone().is_some_and(|it| it.borrow().status() == Status::Throttled);
         session.transport.mark_stalled();
         match session.state() {
             ConnectionState::AsyncCommand { completes_after_eof } => {
@@ -242,7 +245,7 @@ impl Connection<'_> {
                 if session.transport.is_write_blocked() {
                     ready!(self.poll_output_room(cx));
                 }
-                standalone::advance(gateway, session);
+                forwarding::advance(gateway, session);
                 return Poll::Ready(());
             }
             ConnectionState::Leader | ConnectionState::Paused | ConnectionState::Script => {

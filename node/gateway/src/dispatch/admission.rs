@@ -76,7 +76,10 @@ impl Runner<'_> {
     /// Schedules another attempt of a read that has failed with `error`, if that may succeed.
     #[cold]
     pub(super) fn postpone_read(&self, error: &CommandError) -> bool {
-        let waits = *error == error::REPLY_TOO_LARGE && self.waits_for_other_clients();
+        let backlog_bytes = self.session.proxy().map_or(0, |it| it.stream.borrow().backlog_bytes());
+        let waits = *error == error::REPLY_TOO_LARGE
+            && (self.waits_for_other_clients()
+                || backlog_bytes > OUTPUT_PAUSE_BYTES && !self.wait_timed_out());
         self.session.waits.read_retry_at.set(waits.then(|| self.now + READ_RETRY_INTERVAL));
         waits
     }

@@ -1,29 +1,22 @@
 //! Dispatch for the standalone port: collects the commands that the leader must run.
 //!
-//! They take the place of the open batch. Once a command has been collected, later data commands
-//! and ready replies follow it, and node commands wait until all of them are answered.
+//! They take the place of the open batch. Once a command has been collected, later commands and
+//! ready replies follow it as they would follow a write.
 
 use std::cell::RefCell;
 
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, Run};
-use quoris_resp::encode_command;
+use quoris_forwarding::gateway::{Client, Effect, ForwardedTransaction, Part, UnitKind};
+use quoris_resp::{encode_command, parse_i64};
 use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
 
 use super::run::{Runner, StepResult};
 use crate::chunk::ParsedCommand;
 use crate::node_error;
-use crate::outbox::PAYLOAD_BYTES_MAX;
 use crate::registry::{CommandEntry, MultiRole};
-use crate::session::{ConnectionState, ForwardedTransaction, Part, Standalone, UnitKind};
+use crate::session::ConnectionState;
 use crate::transactions::as_replicated_write;
-
-/// No further commands are collected beyond this size or number.
-const COLLECTED_BYTES_MAX: usize = 256 << 10;
-const COLLECTED_UNITS_MAX: usize = 1024;
-
-/// The limit on one command or transaction.
-const UNIT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - COLLECTED_BYTES_MAX;
 
 const WAIT_FOR_REPLIES: StepResult = StepResult::ParkAndRetry(ConnectionState::Batch);
 
@@ -32,7 +25,7 @@ impl Runner<'_> {
     #[inline(never)]
     pub(super) fn forward_command(
         &mut self,
-        client: &RefCell<Standalone>,
+        client: &RefCell<Client>,
         (parsed, entry): (&ParsedCommand, &CommandEntry),
         input: &[u8],
         output: &mut Vec<u8>,
@@ -74,7 +67,7 @@ impl Runner<'_> {
         {
             return Some(step);
         }
-        if parsed.end - parsed.start > UNIT_BYTES_MAX {
+        if parsed.end - parsed.start > Client::UNIT_BYTES_MAX {
             return Some(self.reject(entry, &node_error::TOO_LARGE_TO_FORWARD, output));
         }
         self.collect(client, entry, kind, |out| match (&setting, parsed.encoded(input)) {
@@ -98,7 +91,7 @@ impl Runner<'_> {
     ) -> bool {
         !self.has_joined_batch
             && self.leader_state().has_lease
-            && !self.gateway.forwarder.is_draining()
+            && self.gateway.forwarder.borrow().allows_local_reads()
             && entry.read_variant.is_none()
             && !self.state.is_running_script
             && !self.session.tracks_reads.get()
@@ -135,14 +128,14 @@ impl Runner<'_> {
         if self.has_joined_batch && (!may_follow || self.is_batch_full()) {
             return Some(WAIT_FOR_REPLIES);
         }
-        let is_paused = self.gateway.forwarder.is_draining()
+        let is_paused = self.gateway.forwarder.borrow().is_draining()
             || self.gateway.parked.is_paused(writes, pauses_as_write);
         is_paused.then_some(StepResult::ParkAndRetry(ConnectionState::Paused))
     }
 
     pub(super) fn collect(
         &mut self,
-        client: &RefCell<Standalone>,
+        client: &RefCell<Client>,
         entry: &CommandEntry,
         kind: UnitKind,
         encode: impl FnOnce(&mut Vec<u8>),
@@ -150,23 +143,25 @@ impl Runner<'_> {
         let client = &mut *client.borrow_mut();
         if !std::mem::replace(&mut self.has_joined_batch, true) {
             let mut tracking = self.session.tracking.borrow_mut();
-            client.has_caching_override =
+            let has_caching_override =
                 tracking.as_mut().is_some_and(|it| std::mem::take(&mut it.has_caching_override));
-            client.keeps_watches = client.watch.is_some();
+            client.begin(self.session.options.protocol.get(), has_caching_override);
         }
         let may_cross_slots =
             matches!(entry.keys, Keys::Several(_)) || entry.multi_role == MultiRole::Exec;
-        client.push(kind, may_cross_slots, encode);
+        let db = self.session.options.db.get();
+        let commands = client.push(kind, db, encode);
+        if may_cross_slots && self.gateway.routing.is_single_shard() {
+            self.gateway.record_if_cross_slot(commands, db);
+        }
         self.command_count += 1;
         self.last_command = Some(entry.command_index);
     }
 
     /// Whether no further command may follow those in the open batch, or those collected.
     pub(super) fn is_batch_full(&self) -> bool {
-        match self.session.standalone().map(RefCell::borrow) {
-            Some(it) => {
-                it.buffer.len() > COLLECTED_BYTES_MAX || it.units.len() >= COLLECTED_UNITS_MAX
-            }
+        match self.session.standalone() {
+            Some(client) => client.borrow().is_full(),
             None => self.gateway.service.make_room(true).is_err(),
         }
     }
@@ -175,34 +170,53 @@ impl Runner<'_> {
     pub(super) fn submit_reply(&self, reply: &[u8]) {
         match self.session.standalone() {
             Some(client) => {
-                client.borrow_mut().push(UnitKind::Reply(reply.to_vec()), false, |_| {})
+                client.borrow_mut().push(
+                    UnitKind::Answered(Effect::reply(reply.to_vec())),
+                    0,
+                    |_| {},
+                );
             }
             None => self.gateway.service.submit_reply(self.session, reply),
         }
     }
 
+    /// A `SELECT` between the commands of a request, which its gateway has answered. If this shard lacks
+    /// the database, the request ends, and the next one gets the error.
+    pub(super) fn select_for_proxy(&mut self, args: &Args<'_>) -> StepResult {
+        let count = i64::from(self.gateway.config.borrow().databases());
+        let Some(db) = parse_i64(&args[1]).filter(|db| (0..count).contains(db)) else {
+            return StepResult::ParkAndRetry(ConnectionState::Ready);
+        };
+        self.session.options.db.set(db as u16);
+        self.invalidate_leader_state();
+        StepResult::Next
+    }
+
     /// `EXEC` of a standalone client, whose conditions are valid.
     pub(super) fn forward_transaction(
         &mut self,
-        client: &RefCell<Standalone>,
+        client: &RefCell<Client>,
         (entry, args): (&CommandEntry, &Args<'_>),
         output: &mut Vec<u8>,
     ) -> StepResult {
         let queued = self.session.transaction.borrow();
         let transaction = queued.as_ref().expect("EXEC was preceded by MULTI");
-        let watch = client.borrow().watch;
+        let watch = client.borrow().watch();
         let has_checks = watch.is_some() || args.len() > 1;
         let is_local = !has_checks && !transaction.needs_data() && !self.observes_data(transaction);
         // The leader checks watched keys only at the start of a request, and later commands must
         // see the effect of node commands such as `SELECT`.
-        let has_node_command = transaction.has_node_command();
+        let has_barrier = transaction.requests().any(|(kind, it)| {
+            kind == ItemKind::Node
+                && !self.gateway.registry.entry(it.command_index).runs_at_delivery()
+        });
         let may_follow =
-            !(is_local || has_checks || has_node_command || client.borrow().keeps_watches);
+            !(is_local || has_checks || has_barrier || client.borrow().keeps_watches());
         let pauses = (transaction.writes(), transaction.pauses_as_write);
         if let Some(step) = self.wait_to_forward(may_follow, pauses) {
             return step;
         }
-        let is_too_large = transaction.bytes() > UNIT_BYTES_MAX;
+        let is_too_large = transaction.bytes() > Client::UNIT_BYTES_MAX;
         drop(queued);
         if !is_local && is_too_large {
             return self.reject(entry, &node_error::TOO_LARGE_TO_FORWARD, output);
@@ -223,12 +237,12 @@ impl Runner<'_> {
             command_count,
             writes: transaction.writes(),
             watch,
-            parts: has_local_parts.then_some((transaction, parts)),
+            parts: has_local_parts.then(|| Box::new((*transaction, parts))),
         };
         let kind = UnitKind::Transaction(Box::new(forwarded));
         self.collect(client, entry, kind, |out| out.append(&mut commands));
         self.gateway.unwatch(self.session);
-        if has_local_parts || has_node_command || command_count == 0 {
+        if has_barrier || command_count == 0 {
             StepResult::ParkAfter(ConnectionState::Batch)
         } else {
             StepResult::Next
@@ -292,7 +306,7 @@ impl Runner<'_> {
 }
 
 /// The internal write that publishes a message through the log.
-const PUBLISH_COMMAND: &[u8] = b"quoris.publish";
+pub(crate) const PUBLISH_COMMAND: &[u8] = b"quoris.publish";
 
 /// Returns the kind of a node command that is about the data or the running script, and therefore
 /// runs on the leader.

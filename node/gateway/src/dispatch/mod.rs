@@ -34,6 +34,7 @@ use quoris_engine::PREFETCH_BATCH;
 use quoris_resp::{RequestParser, Writer};
 use tokio::time::Instant;
 
+pub(crate) use self::forward::PUBLISH_COMMAND;
 pub(crate) use self::run::is_http;
 use self::run::{Runner, StepResult};
 use crate::chunk::{ParseStop, ParsedCommand};

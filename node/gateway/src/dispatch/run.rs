@@ -10,6 +10,7 @@ use std::time::Duration;
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Args, Command, CommandError, Run, error};
+use quoris_forwarding::gateway::UnitKind;
 use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_shard_api::{
     Call, ItemKind, Keys, LeaderState, NoRoom, ReadOnlyVariant, Request, ServiceState,
@@ -26,7 +27,7 @@ use crate::node_error;
 use crate::observe::ExecutedCommand;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::routing::first_hash_slot;
-use crate::session::{ConnectionState, Session, UnitKind, apply_reply_mode};
+use crate::session::{ConnectionState, Session, apply_reply_mode};
 
 /// How the pipeline continues after a command.
 pub(super) enum StepResult {
@@ -120,6 +121,12 @@ impl<'a> Runner<'a> {
             return self.reject_unknown(&args, output);
         };
         let entry = self.gateway.registry.entry(command_index);
+        if entry.multi_role == MultiRole::Select
+            && self.session.proxy().is_some()
+            && !self.session.is_in_multi()
+        {
+            return self.select_for_proxy(&args);
+        }
         if !self.session.auth.is_unrestricted()
             && let Some(step) = self.check_acl(entry, &args, output)
         {

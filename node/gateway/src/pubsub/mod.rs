@@ -21,7 +21,7 @@
 //!
 //! A standalone client outlives the leader, and would not notice a message that was lost with it.
 //! It therefore gets the messages of scripts and transactions from the log of its own node, or
-//! from the [feed](crate::proxy::feed) of another shard.
+//! from the [feed](crate::forwarding::feed) of another shard.
 //!
 //! Invariant: a stalled node delays no client for long. A subscription's confirmation waits for at
 //! most [`ACK_TIMEOUT`], and so does a publisher for [congested](PubSub::is_congested) nodes.

@@ -8,11 +8,9 @@
 
 mod auth;
 mod options;
-mod pop_lease;
 mod proxy;
 mod read_ahead;
 mod replica_link;
-mod standalone;
 mod subscriptions;
 mod tracking;
 mod transport;
@@ -24,23 +22,18 @@ use std::net::SocketAddr;
 
 use futures::future::LocalBoxFuture;
 use quoris_engine::{CommandError, Result};
+use quoris_forwarding::gateway::{Client, Status};
 use quoris_resp::{RequestParser, Span, Writer};
 use quoris_shard_api::Transaction;
 use quoris_types::{LogIndex, size_class};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 pub use self::auth::Auth;
 pub use self::options::{ClientLabels, ClientOptions, ReplyMode};
-pub(crate) use self::pop_lease::{PROBE_INTERVAL, PopLease};
 pub use self::proxy::Proxy;
-pub(crate) use self::proxy::{Assumption, InboundStream};
 use self::read_ahead::ReadAhead;
 pub use self::replica_link::{ReplicaLink, ReplicaState};
-pub use self::standalone::Standalone;
-pub(crate) use self::standalone::{
-    ForwardedTransaction, Part, RemoteProxy, Status, Unit, UnitKind, Watch, WatchedSlot,
-};
 pub(crate) use self::subscriptions::{Confirmation, retained_name_bytes};
 pub use self::subscriptions::{Kind, Subscriptions};
 pub use self::tracking::{ClientTracking, Mode, Options};
@@ -67,7 +60,8 @@ pub enum ConnectionState {
     Expiry,
     /// The shard has no known leader.
     Leader,
-    /// Its commands wait for a stream to the leader, or until it has read its output.
+    /// Its commands wait for a stream to the leader, or until it has read its output. Those of a
+    /// proxy wait for the backlog of its stream.
     Forwarding,
     /// `CLIENT PAUSE`.
     Paused,
@@ -130,7 +124,7 @@ pub enum Origin {
     /// Through `port` or `tls-port`. It is redirected if another node serves its command.
     Cluster,
     /// Through the standalone port. Its commands are forwarded to the leader.
-    Standalone(Box<RefCell<Standalone>>),
+    Standalone(Box<RefCell<Client>>),
     /// Through the standalone port of some node, which forwards its commands to this one.
     Proxy(Box<Proxy>),
     /// Through the Sentinel port, which has its own commands and channels.
@@ -182,6 +176,8 @@ pub(crate) struct Accounting {
     pub(crate) no_evict_bytes: Cell<usize>,
     /// The memory of the keys that it watches on this node.
     pub(crate) watch_bytes: Cell<usize>,
+    /// One permit per byte of the reply to its split command.
+    pub(crate) reply_reservation: RefCell<Option<OwnedSemaphorePermit>>,
     /// Since when its output has exceeded the soft `client-output-buffer-limit`.
     pub(crate) soft_limit_since: Cell<Option<Instant>>,
 }
@@ -290,7 +286,7 @@ impl Session {
     /// paused behind unread replies still run, because Redis would have run them on arrival.
     pub fn close_idle(&self) {
         let is_throttled = self.transport.is_write_blocked()
-            && self.standalone().is_some_and(|it| it.borrow().status == Status::Throttled);
+            && self.standalone().is_some_and(|it| it.borrow().status() == Status::Throttled);
         if self.state() == ConnectionState::Ready || is_throttled {
             self.read_ahead.end();
             self.transport.abandon_output();
@@ -302,7 +298,7 @@ impl Session {
     }
 
     #[inline]
-    pub(crate) fn standalone(&self) -> Option<&RefCell<Standalone>> {
+    pub(crate) fn standalone(&self) -> Option<&RefCell<Client>> {
         match &self.origin {
             Origin::Standalone(state) => Some(state),
             _ => None,
@@ -344,7 +340,7 @@ impl Session {
         let buffers = self.input_capacity() + self.transport.output_capacity() + stream;
         let standalone = self.standalone().and_then(|state| state.try_borrow().ok());
         let forwarded = standalone.map_or(0, |state| state.memory_usage())
-            + self.proxy().map_or(0, |proxy| proxy.request_bytes.get());
+            + self.proxy().map_or(0, |proxy| proxy.state.borrow().memory_usage());
         size_of::<Self>()
             + buffers
             + queued

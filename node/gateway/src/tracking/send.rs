@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quoris_proto::forwarding as wire;
 use quoris_resp::{Protocol, Writer};
 
 use crate::clients::Clients;
@@ -43,12 +42,8 @@ pub(super) fn invalidate(
             }
             Invalidation::Everything => Vec::new(),
         };
-        if session.transport.output_bytes() > 0 {
-            proxy.deferred_invalidations.borrow_mut().push(wire::Invalidation { keys });
-        } else {
-            proxy.send_invalidation(wire::Invalidation { keys });
-        }
-        return;
+        let has_replies = session.transport.output_bytes() > 0;
+        return proxy.with(|state, stream| state.invalidate(stream, keys, has_replies));
     }
     let redirect = session.tracking.borrow().as_ref().map_or(0, |state| state.redirect);
     if redirect == 0 {

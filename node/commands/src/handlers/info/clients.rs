@@ -26,13 +26,13 @@ fields! { FIELDS:
     "quoris_standalone_clients" => |cx| count_clients(cx.gateway, Session::is_standalone),
     "quoris_proxied_clients" => |cx| cx.gateway.clients.proxy_count(),
     "quoris_forwarding_connected" => |cx| {
-        (cx.gateway.ports.get().main_standalone() != 0).then(|| cx.gateway.forwarder.stream_count() >= cx.gateway.cluster.view.topology().shards().len())
+        (cx.gateway.ports.get().main_standalone() != 0).then(|| cx.gateway.forwarder.borrow().stream_count() >= cx.gateway.cluster.view.topology().shards().len())
     },
-    "quoris_forwarding_held_clients" => |cx| cx.gateway.forwarder.held_count(),
-    "quoris_forwarding_requests" => |cx| cx.gateway.forwarder.stats.requests.get(),
-    "quoris_forwarding_streams_opened" => |cx| cx.gateway.forwarder.stats.streams_opened.get(),
-    "quoris_forwarding_recovered_requests" => |cx| cx.gateway.forwarder.stats.recovered_requests.get(),
-    "quoris_forwarding_failed_commands" => |cx| cx.gateway.forwarder.stats.failed_commands.get(),
+    "quoris_forwarding_held_clients" => |cx| cx.gateway.forwarder.borrow().held().len(),
+    "quoris_forwarding_requests" => |cx| cx.gateway.forwarder.borrow().stats().requests,
+    "quoris_forwarding_streams_opened" => |cx| cx.gateway.forwarder.borrow().stats().streams_opened,
+    "quoris_forwarding_recovered_requests" => |cx| cx.gateway.forwarder.borrow().stats().recovered_requests,
+    "quoris_forwarding_failed_commands" => |cx| cx.gateway.forwarder.borrow().stats().failed_commands,
     "quoris_forwarding_sessions" => |cx| cx.gateway.service.sessions().epochs().count(),
     "quoris_forwarding_stored_bytes" => |cx| cx.gateway.service.sessions().stored_bytes(),
     "quoris_paused_clients" => |cx| count_clients(cx.gateway, |session| session.state() == ConnectionState::Paused),

@@ -35,7 +35,7 @@ impl<C: Client> Waiter<C> {
     fn may_be_served(&self) -> bool {
         matches!(*self.attempt.borrow(), Attempt::None)
             && self.client.is_open()
-            && (self.command.is_read_command || self.client.is_reachable())
+            && self.client.is_reachable()
     }
 }
 

@@ -1,48 +1,50 @@
 //! Runs the requests of one proxy.
 //!
+//! A proxy is dispatched like any other client, so leases, memory limits, pauses, watched keys and
+//! blocking apply unchanged. It has no socket, and is not listed as a client.
+//!
 //! A request ends with the first batch that it joins, or before that if it has already produced a
 //! reply. Its executed commands are thus either all unlogged, or a prefix that the session table
 //! records.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_bus::ForwardedId;
 use quoris_engine::error::DB_OUT_OF_RANGE;
-use quoris_engine::sessions::{RequestId, RequestMarker};
+use quoris_engine::sessions::RequestId;
+use quoris_forwarding::leader::{self, Assumption, Stream};
+use quoris_forwarding::{Link, PAYLOAD_BYTES_MAX};
 use quoris_proto::forwarding as wire;
-use quoris_proto::forwarding::leader_message::Body;
 use quoris_proto::forwarding::tracking::Mode as WireMode;
 use quoris_resp::Protocol;
 use quoris_shard_api::{Client as _, ForwardedRequest, UnblockReason};
-use quoris_types::size_class;
 use tokio::time::Instant;
 
 use crate::clients::LARGE_OUTPUT_BYTES;
 use crate::dispatch::process_input;
 use crate::gateway::Gateway;
-use crate::outbox::PAYLOAD_BYTES_MAX;
 use crate::session::{
-    Assumption, CloseState, ConnectionState, Endpoint, InboundStream, Mode, Options, Origin, Proxy,
-    Session,
+    CloseState, ConnectionState, Endpoint, Mode, Options, Origin, Proxy, Session,
 };
 use crate::users::User;
 
 /// Creates the proxy of the client with ID `client` on the stream's gateway, and starts its task.
 pub(super) fn create(
     gateway: &Rc<Gateway>,
-    stream: &Rc<InboundStream>,
+    stream: &Rc<RefCell<Stream>>,
     client: u64,
     settings: &wire::Settings,
 ) -> Rc<Session> {
     let local = SocketAddr::from((Ipv4Addr::UNSPECIFIED, gateway.ports.get().main()));
     let peer = settings.address.parse().unwrap_or(local);
     let endpoint = Endpoint { peer, local, descriptor: -1, is_encrypted: false };
-    let origin = Origin::Proxy(Box::new(Proxy::new(Rc::clone(stream), client)));
+    let state = RefCell::new(leader::Proxy::new(client));
+    let origin = Origin::Proxy(Box::new(Proxy { stream: Rc::clone(stream), state }));
     let (id, now_ms) = (gateway.clients.next_id(), gateway.service.unix_ms(Instant::now()));
     let session = Rc::new(Session::new(id, Box::new(tokio::io::empty()), endpoint, origin, now_ms));
     configure(gateway, &session, settings);
@@ -71,54 +73,56 @@ pub(super) fn configure(gateway: &Gateway, session: &Session, settings: &wire::S
         .start(session, Options { mode, noloop: tracking.noloop, redirect: 0, prefixes });
 }
 
-pub(super) fn start_request(gateway: &Rc<Gateway>, session: &Rc<Session>, request: wire::Request) {
+pub(super) fn start_request(
+    gateway: &Rc<Gateway>,
+    session: &Rc<Session>,
+    request: wire::Request,
+    now: Instant,
+) {
     let Some(proxy) = session.proxy() else { return };
-    let (Ok(db), None) = (u16::try_from(request.db), proxy.request.get()) else {
-        tracing::warn!(
-            client = proxy.client,
-            "closing a forwarding stream after an invalid request"
-        );
-        return proxy.stream.outbox.close();
-    };
-    let protocol = if request.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-    let id = RequestId { client: proxy.client, number: request.number };
-    let marker =
-        RequestMarker { session: proxy.stream.session, id, protocol, may_block: request.may_block };
-    let elapsed = Duration::from_millis(request.elapsed_ms);
-    proxy.request.set(Some(ForwardedRequest { marker, term: proxy.stream.term, elapsed }));
-    let is_local = proxy.stream.node == gateway.cluster.view.raft_id();
-    if request.may_block && !is_local {
-        proxy.stream.pop_lease.start(Instant::now());
+    let wire::Request { db, resp3, keeps_watches, has_caching_override, .. } = request;
+    if !proxy.with(|state, stream| state.start(stream, request, now)) {
+        return tracing::warn!("closing a forwarding stream after an invalid request");
     }
-    proxy.request_bytes.set(if is_local { 0 } else { size_class(request.commands.len()) });
-    let mut commands = request.commands;
-    if proxy.request_bytes.get() > LARGE_OUTPUT_BYTES {
-        // The copy frees the buffer of the frame, which can be twice as large.
-        if commands.len() <= gateway.chunk_bytes_for(proxy.stream.node) {
-            commands = Bytes::copy_from_slice(&commands);
-        }
+    if proxy.state.borrow().memory_usage() > LARGE_OUTPUT_BYTES {
         gateway.clients.update_client_memory(session);
     }
-    proxy.commands.set(commands);
-    proxy.assumption.replace(match request.ownership {
-        Some(ownership) => Assumption::Ownership(ownership),
-        None if request.is_routed => Assumption::None,
-        None => Assumption::SingleShard,
-    });
-    session.options.protocol.set(protocol);
-    session.options.db.set(db);
+    session.options.protocol.set(if resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
+    session.options.db.set(db as u16);
     // Leadership was confirmed only for earlier requests.
     session.waits.read_index_confirmed.set(false);
-    if !request.keeps_watches {
+    if !keeps_watches {
         gateway.unwatch(session);
     }
     if let Some(tracking) = &mut *session.tracking.borrow_mut() {
-        tracking.has_caching_override = request.has_caching_override;
+        tracking.has_caching_override = has_caching_override;
     }
     advance(gateway, session, proxy);
-    if matches!(session.state(), ConnectionState::AsyncCommand { .. }) {
-        session.transport.wake_if_stalled();
+}
+
+/// Continues a request that has waited while its stream was [congested](is_congested).
+pub(super) fn resume(gateway: &Rc<Gateway>, session: &Rc<Session>) {
+    if let (Some(proxy), ConnectionState::Forwarding) = (session.proxy(), session.state()) {
+        session.state.set(ConnectionState::Ready);
+        drop_if_unreachable(session, proxy);
+        advance(gateway, session, proxy);
     }
+}
+
+/// Drops a blocking command that has waited to run while its gateway fell silent. A gateway that is
+/// alive sends it again.
+fn drop_if_unreachable(session: &Session, proxy: &Proxy) {
+    if proxy.state.borrow().has_blocking_request() && !session.is_reachable() {
+        proxy.state.borrow_mut().drop_commands();
+    }
+}
+
+/// Whether requests must wait until responses have been sent. Those of another node continue beside
+/// a large backlog while memory is plentiful.
+pub(super) fn is_congested(gateway: &Gateway, stream: &RefCell<Stream>) -> bool {
+    let (clients, stream) = (&gateway.clients, stream.borrow());
+    stream.backlog_bytes() > clients.limits.buffers.client_bytes_min / 4
+        && (stream.link() == Link::Local || gateway.buffer_bytes() > clients.output_bytes_max() / 2)
 }
 
 /// Ends the proxy's blocking command unless it has been served.
@@ -126,7 +130,7 @@ pub(super) fn unblock(gateway: &Gateway, session: &Session, reason: UnblockReaso
     let Some(proxy) = session.proxy() else { return };
     if !gateway.service.unblock(session.id, reason) {
         // If it has not run yet, its gateway answers it after an empty response.
-        proxy.commands.take();
+        proxy.state.borrow_mut().drop_commands();
         if matches!(session.state(), ConnectionState::Paused | ConnectionState::Script) {
             session.unpark();
         }
@@ -140,10 +144,7 @@ async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     poll_fn(|cx| {
         session.transport.register_waker(cx);
         loop {
-            if proxy.has_blocking_request() && !session.is_reachable() {
-                // It has not run if it was parked. A gateway that is alive then sends it again.
-                proxy.commands.take();
-            }
+            drop_if_unreachable(&session, proxy);
             advance(&gateway, &session, proxy);
             if session.transport.close_state() == CloseState::Now {
                 return Poll::Ready(());
@@ -155,9 +156,7 @@ async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
         }
     })
     .await;
-    if proxy.is_attached() {
-        proxy.send(Body::Closed(wire::Closed {}), 0);
-    }
+    proxy.with(leader::Proxy::close);
     gateway.release_session(&session);
 }
 
@@ -177,33 +176,28 @@ fn poll_async_command(gateway: &Gateway, session: &Rc<Session>, cx: &mut Context
 
 /// Dispatches the current request as far as it can run, and responds once it has ended.
 fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
-    while let Some(ForwardedRequest { marker, .. }) = proxy.request.get()
-        && session.transport.close_state() != CloseState::Now
+    while let Some(ForwardedRequest { marker, term, .. }) = session.forwarded_request()
+        && !session.is_closed()
     {
-        if gateway.service.leader_term() != Some(proxy.stream.term) {
-            proxy.stream.outbox.close();
-        }
-        if !proxy.is_attached() {
-            return;
+        if gateway.service.leader_term() != Some(term) {
+            proxy.stream.borrow_mut().close();
         }
         match session.state() {
+            _ if !proxy.is_attached() => return,
             ConnectionState::Ready => {}
-            ConnectionState::Blocked { .. } if !proxy.is_reported_blocked.replace(true) => {
-                let command = gateway.service.rewritten_command(session.id).unwrap_or_default();
-                let bytes = command.len();
+            ConnectionState::Blocked { .. } => {
+                let rewritten = gateway.service.rewritten_command(session.id);
                 gateway.clients.update_client_memory(session);
-                return proxy.send(Body::Blocked(wire::Blocked { command: command.into() }), bytes);
+                return proxy.with(|state, stream| state.on_blocked(stream, rewritten));
             }
             _ => return,
         }
-        let commands = proxy.commands.take();
-        if commands.is_empty() || !is_routed_correctly(gateway, proxy) {
-            return respond(gateway, session, proxy);
-        }
-        if proxy.stream.outbox.bytes() > super::backlog_bytes_max(gateway) {
-            // The request has waited, and many others can have resumed together with it.
-            proxy.commands.set(commands);
-            return gateway.parked.park(session, ConnectionState::InFlight);
+        let commands =
+            proxy.with(|state, stream| state.take_commands(stream, |it| holds(gateway, it)));
+        let Some(commands) = commands else { return respond(gateway, session, proxy) };
+        if is_congested(gateway, &proxy.stream) {
+            session.state.set(ConnectionState::Forwarding);
+            return proxy.with(|state, stream| state.wait(stream, commands));
         }
         let db = session.options.db.get();
         if db > 0 && u32::from(db) >= gateway.config.borrow().databases() {
@@ -214,12 +208,15 @@ fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
         requests.set_running(Some(ForwardedId { session: marker.session, client, number }));
         let progress = process_input(gateway, session, &commands, Instant::now());
         requests.set_running(None);
+        if matches!(session.state(), ConnectionState::AsyncCommand { .. }) {
+            session.transport.wake_if_stalled();
+        }
         if session.state().retries_command() {
-            proxy.commands.set(commands.slice(progress.consumed..));
+            proxy.state.borrow_mut().keep_commands(commands.slice(progress.consumed..));
             gateway.clients.update_client_memory(session);
         } else {
             drop(commands);
-            proxy.request_bytes.set(0);
+            proxy.state.borrow_mut().drop_commands();
             if session.accounting.memory_bytes.get() > 0 {
                 gateway.clients.update_client_memory(session);
             }
@@ -238,8 +235,8 @@ fn reject_database(gateway: &Gateway, session: &Rc<Session>, proxy: &Proxy) {
     respond(gateway, session, proxy);
 }
 
-fn is_routed_correctly(gateway: &Gateway, proxy: &Proxy) -> bool {
-    match &*proxy.assumption.borrow() {
+fn holds(gateway: &Gateway, assumption: &Assumption) -> bool {
+    match assumption {
         Assumption::None => true,
         Assumption::SingleShard => gateway.routing.is_single_shard(),
         Assumption::Ownership(ownership) => {
@@ -249,9 +246,6 @@ fn is_routed_correctly(gateway: &Gateway, proxy: &Proxy) -> bool {
 }
 
 fn respond(gateway: &Gateway, session: &Session, proxy: &Proxy) {
-    proxy.request.set(None);
-    proxy.request_bytes.set(0);
-    proxy.is_reported_blocked.set(false);
     // The request may have ended inside a transaction.
     session.transaction.take();
     let output = session.transport.take_output();
@@ -269,9 +263,5 @@ fn respond(gateway: &Gateway, session: &Session, proxy: &Proxy) {
     gateway.clients.set_memory_usage(session, session.retained_bytes());
     gateway.service.note_allocation(bytes);
     let log_index = session.last_write_index.take().map_or(0, |index| index.0);
-    let wrap = |chunk| wire::LeaderMessage { client: proxy.client, body: Some(Body::Chunk(chunk)) };
-    let replies = proxy.stream.outbox.push_chunks(replies, wrap);
-    let bytes = replies.len();
-    proxy.send(Body::Response(wire::Response { replies, log_index }), bytes);
-    proxy.deferred_invalidations.take().into_iter().for_each(|it| proxy.send_invalidation(it));
+    proxy.with(|state, stream| state.respond(stream, wire::Response { replies, log_index }));
 }

@@ -1,47 +1,50 @@
 //! Splits a command of a standalone client into one part per shard, and merges the replies.
 //!
-//! The parts are sent one after the other. Each is chosen with the topology at that time, so a
-//! migration between two parts neither skips nor repeats a key.
+//! The parts of a *round* are sent in parallel. What a shard has not executed is left to the next round,
+//! which uses the topology at that time, so a migration neither skips nor repeats a key.
 //!
 //! The size of the reply to `MGET` or `KEYS` can be estimated only from its first parts. While memory
 //! is short, a large one then needs a reservation. If none is available, the command discards its
 //! parts, waits for one, and starts again. Commands that wait thus hold no memory, and cannot deadlock.
 
+use std::collections::BTreeMap;
+
 use quoris_engine::{Args, SLOT_COUNT, Slot, SlotSet};
 use quoris_resp::{Protocol, Writer, encode_command, parse_i64, split_reply};
 use quoris_shard_api::CommandInfo;
 use quoris_topology::{ShardId, Topology};
-use tokio::sync::OwnedSemaphorePermit;
 
-/// The next part of a command.
-pub(crate) struct Part {
-    pub(crate) shard: ShardId,
+use super::Target;
+
+pub(super) struct Part {
+    pub(super) target: Target,
     /// `None` if it is the whole command.
-    pub(crate) command: Option<Vec<u8>>,
-    /// Its reply is valid only if the shard has the slots that the topology shows.
-    pub(crate) needs_ownership: bool,
+    pub(super) command: Option<Vec<u8>>,
 }
 
 /// The next step of a split command.
-pub(crate) enum Next {
-    Part(Part),
+pub(super) enum Next {
+    Parts(Vec<Part>),
     /// The reply to the whole command.
     Done(Vec<u8>),
     /// A slot has no owner.
     Unassigned,
 }
 
-/// The keys, slots or shards that a command must visit. `part` holds those of the latest part.
+/// The keys, slots or shards that a command must visit. `parts` holds those of the latest round.
 enum Coverage {
     /// The keys at these argument indexes, each the first of `width` arguments.
-    Keys { width: usize, remaining: Vec<usize>, part: Vec<usize> },
+    Keys { width: usize, remaining: Vec<usize>, parts: Parts<Vec<usize>> },
     /// These slots, starting with the lowest from `first`.
-    Slots { first: u16, remaining: SlotSet, part: SlotSet },
+    Slots { first: u16, remaining: SlotSet, parts: Parts<SlotSet> },
     /// All shards, including those without slots.
-    Shards { done: Vec<ShardId>, part: Option<ShardId> },
+    Shards { done: Vec<ShardId> },
     /// One step of `SCAN`, limited to the consecutive slots of one shard.
     Cursor { first: Slot, last: Slot },
 }
+
+/// By shard, or under `None` for slots without an owner.
+type Parts<T> = BTreeMap<Option<ShardId>, T>;
 
 /// How the replies are combined.
 enum Merge {
@@ -59,7 +62,7 @@ enum Merge {
 }
 
 /// The progress of a command that concerns several shards.
-pub(crate) struct Split {
+pub struct Split {
     coverage: Coverage,
     merge: Merge,
     /// The reply to the latest part, unless it is an array that has been merged.
@@ -68,18 +71,14 @@ pub(crate) struct Split {
     is_final: bool,
     /// The size of the replies so far.
     bytes: usize,
-    /// One permit per byte of the estimated reply.
-    reservation: Option<OwnedSemaphorePermit>,
+    /// The value of `bytes` at the last estimate.
+    estimated_at: usize,
 }
 
 impl Split {
     /// Splits a command whose keys have different slots. Returns `None` if it must be atomic.
-    pub(crate) fn by_key(
-        entry: &CommandInfo,
-        args: &Args<'_>,
-        splits_writes: bool,
-    ) -> Option<Self> {
-        let (width, merge) = match entry.command.spec.name {
+    pub fn by_key(name: &str, args: &Args<'_>, splits_writes: bool) -> Option<Self> {
+        let (width, merge) = match name {
             "mget" => (1, Merge::ByKey(vec![Vec::new(); args.len() - 1])),
             "exists" | "touch" => (1, Merge::Sum(0)),
             "del" | "unlink" if splits_writes => (1, Merge::Sum(0)),
@@ -87,15 +86,15 @@ impl Split {
             _ => return None,
         };
         let remaining = (1..args.len()).step_by(width).collect();
-        Some(Split::new(Coverage::Keys { width, remaining, part: Vec::new() }, merge))
+        Some(Split::new(Coverage::Keys { width, remaining, parts: Parts::new() }, merge))
     }
 
     /// Splits a command without keys. Returns `None` unless it concerns all shards and can be
     /// split. `RANDOMKEY` starts at a slot that depends on `seed`.
-    pub(crate) fn keyless(entry: &CommandInfo, args: &Args<'_>, seed: u64) -> Option<Self> {
+    pub fn keyless(entry: &CommandInfo, args: &Args<'_>, seed: u64) -> Option<Self> {
         let slots =
-            |first| Coverage::Slots { first, remaining: SlotSet::all(), part: SlotSet::default() };
-        let shards = || Coverage::Shards { done: Vec::new(), part: None };
+            |first| Coverage::Slots { first, remaining: SlotSet::all(), parts: Parts::new() };
+        let shards = || Coverage::Shards { done: Vec::new() };
         let (coverage, merge) = match (entry.container, entry.command.spec.name) {
             (None, "dbsize") => (slots(0), Merge::Sum(0)),
             (None, "keys") => (slots(0), Merge::Concatenate(0, Vec::new())),
@@ -117,110 +116,132 @@ impl Split {
     }
 
     fn new(coverage: Coverage, merge: Merge) -> Self {
-        Split { coverage, merge, reply: Vec::new(), is_final: false, bytes: 0, reservation: None }
-    }
-
-    /// Whether some part has been executed.
-    pub(crate) fn has_started(&self) -> bool {
-        self.bytes > 0
+        Split { coverage, merge, reply: Vec::new(), is_final: false, bytes: 0, estimated_at: 0 }
     }
 
     /// Whether it is sent to every shard, so that a shard which is removed does not matter.
-    pub(crate) fn is_broadcast(&self) -> bool {
+    pub(super) fn is_broadcast(&self) -> bool {
         matches!(self.coverage, Coverage::Shards { .. })
     }
 
     /// An upper bound on the memory of the merged replies.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The bytes to reserve before the next part; 0 if the parts so far are covered.
-    pub(crate) fn bytes_to_reserve(&self) -> usize {
+    /// Estimates the size of an incomplete reply, if a part has arrived since the last call.
+    pub(super) fn take_estimate(&mut self) -> Option<usize> {
+        let has_grown = std::mem::replace(&mut self.estimated_at, self.bytes) < self.bytes;
         let (total, remaining) = match (&self.merge, &self.coverage) {
-            _ if self.is_final || self.bytes <= self.reserved_bytes() => return 0,
+            _ if self.is_final || !has_grown => return None,
             (Merge::ByKey(values), Coverage::Keys { remaining, .. }) => {
                 (values.len(), remaining.len())
             }
             (Merge::Concatenate(..), Coverage::Slots { remaining, .. }) => {
                 (SLOT_COUNT, remaining.len())
             }
-            _ => return 0,
+            _ => return None,
         };
-        if remaining == 0 { 0 } else { self.bytes * total / (total - remaining).max(1) }
+        (remaining > 0).then(|| self.bytes * total / (total - remaining).max(1))
     }
 
-    pub(crate) fn reserved_bytes(&self) -> usize {
-        self.reservation.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
-    }
-
-    pub(crate) fn set_reservation(&mut self, reservation: Option<OwnedSemaphorePermit>) {
-        self.reservation = reservation;
-    }
-
-    /// Discards the parts of a read that has [bytes to reserve](Split::bytes_to_reserve).
-    pub(crate) fn restart(&mut self) {
+    /// Discards the parts of a read that has an [estimate](Split::take_estimate), and those in flight.
+    pub(super) fn restart(&mut self) {
         self.bytes = 0;
         self.merge.reset();
         match (&mut self.merge, &mut self.coverage) {
-            (Merge::ByKey(values), Coverage::Keys { remaining, .. }) => {
+            (Merge::ByKey(values), Coverage::Keys { remaining, parts, .. }) => {
                 values.fill_with(Vec::new);
+                parts.clear();
                 *remaining = (1..=values.len()).collect();
             }
-            (_, Coverage::Slots { remaining, .. }) => *remaining = SlotSet::all(),
+            (_, Coverage::Slots { remaining, parts, .. }) => {
+                (*remaining, *parts) = (SlotSet::all(), Parts::new())
+            }
             _ => unreachable!("only MGET and KEYS reserve memory"),
         }
     }
 
-    /// Chooses the next part of the command `args` in database `db`.
-    pub(crate) fn next(&mut self, args: &Args<'_>, db: u16, topology: &Topology) -> Next {
+    /// Chooses the next round of the command `args` in database `db`.
+    pub(super) fn next(&mut self, args: &Args<'_>, db: u16, topology: &Topology) -> Next {
         if self.is_final {
             return Next::Done(self.final_reply(db, topology));
         }
         let owner = |slot| topology.shard_of(slot).map(|shard| shard.id);
-        let (shard, command, needs_ownership) = match &mut self.coverage {
-            Coverage::Keys { width, remaining, part } => {
-                let Some(first) = remaining.first() else { return Next::Done(self.merged_reply()) };
-                let owner_at = |index| owner(topology.colocation().slot_of(db, args.get(index)));
-                let shard = owner_at(*first);
-                *part = remaining.iter().copied().filter(|it| owner_at(*it) == shard).collect();
-                let indexes = part.iter().flat_map(|index| *index..*index + *width);
-                let arguments: Vec<_> =
-                    [0].into_iter().chain(indexes).map(|it| args.get(it)).collect();
-                let mut command = Vec::new();
-                encode_command(&mut command, arguments.into_iter());
-                (shard, Some(command), false)
+        let needs_ownership =
+            matches!(self.coverage, Coverage::Slots { .. } | Coverage::Cursor { .. });
+        // Any reply can make the other parts unnecessary.
+        let is_sequential = matches!(self.merge, Merge::FirstNotNull | Merge::FirstSuccess);
+        let round: Vec<_> = match &mut self.coverage {
+            Coverage::Keys { width, remaining, parts } => {
+                parts.clear();
+                for index in remaining {
+                    let shard = owner(topology.colocation().slot_of(db, args.get(*index)));
+                    parts.entry(shard).or_default().push(*index);
+                }
+                parts
+                    .iter()
+                    .map(|(shard, keys)| (*shard, Some(encode_part(args, keys, *width))))
+                    .collect()
             }
-            Coverage::Slots { first, remaining, part } => {
-                let Some(slot) = remaining.first_from(*first).or(remaining.first_from(0)) else {
-                    return Next::Done(self.merged_reply());
-                };
-                let shard = owner(slot);
-                *part = Slot::all().filter(|slot| owner(*slot) == shard).collect();
-                // The shard would report keys again that have migrated to it.
-                if !part.is_subset(remaining) && self.merge.reset() {
+            Coverage::Slots { remaining, .. } if remaining.is_empty() => Vec::new(),
+            Coverage::Slots { first, remaining, parts } => {
+                parts.clear();
+                for slot in Slot::all() {
+                    parts.entry(owner(slot)).or_default().insert(slot);
+                }
+                let is_due = |part: &SlotSet| part.iter().any(|slot| remaining.contains(slot));
+                // A shard would report keys again that have migrated to it.
+                if parts.values().any(|it| is_due(it) && !it.is_subset(remaining))
+                    && self.merge.reset()
+                {
                     (*remaining, self.bytes) = (SlotSet::all(), 0);
+                } else if is_sequential {
+                    let next = remaining.first_from(*first).or(remaining.first_from(0));
+                    parts.retain(|shard, _| *shard == next.and_then(owner));
+                } else {
+                    parts.retain(|_, part| is_due(part));
                 }
-                (shard, None, true)
+                parts.keys().map(|shard| (*shard, None)).collect()
             }
-            Coverage::Shards { done, part } => {
-                *part = topology.shards().iter().map(|it| it.id).find(|id| !done.contains(id));
-                if part.is_none() {
-                    return Next::Done(self.merged_reply());
-                }
-                (*part, None, false)
+            Coverage::Shards { done } => {
+                let due = topology.shards().iter().filter(|it| !done.contains(&it.id));
+                due.take(if is_sequential { 1 } else { usize::MAX })
+                    .map(|it| (Some(it.id), None))
+                    .collect()
             }
             Coverage::Cursor { first, last } => {
                 let (shard, following) = (owner(*first), Slot::all().skip(first.index()));
                 *last = following.take_while(|slot| owner(*slot) == shard).last().unwrap_or(*first);
-                (shard, None, true)
+                vec![(shard, None)]
             }
         };
-        shard.map_or(Next::Unassigned, |shard| Next::Part(Part { shard, command, needs_ownership }))
+        if round.is_empty() {
+            return Next::Done(self.merged_reply());
+        }
+        let parts = round.into_iter().map(|(shard, command)| {
+            Some(Part { target: Target { shard: shard?, needs_ownership }, command })
+        });
+        parts.collect::<Option<_>>().map_or(Next::Unassigned, Next::Parts)
     }
 
-    /// Records the reply to the latest part.
-    pub(crate) fn on_reply(&mut self, reply: &[u8]) {
+    /// Records a shard's reply, unless its part has been discarded.
+    pub(super) fn on_reply(&mut self, shard: ShardId, reply: &[u8]) {
+        let mut keys = Vec::new();
+        match &mut self.coverage {
+            _ if self.is_final => return,
+            Coverage::Keys { remaining, parts, .. } => {
+                let Some(part) = parts.remove(&Some(shard)) else { return };
+                remaining.retain(|index| part.binary_search(index).is_err());
+                keys = part;
+            }
+            Coverage::Slots { remaining, parts, .. } => {
+                let Some(part) = parts.remove(&Some(shard)) else { return };
+                remaining.remove_all(&part);
+            }
+            Coverage::Shards { done } => done.push(shard),
+            Coverage::Cursor { .. } => {}
+        }
         self.bytes += reply.len();
         let is_error = matches!(reply, [b'-' | b'!', ..]);
         self.is_final = match self.merge {
@@ -234,31 +255,23 @@ impl Split {
         if self.is_final {
             return;
         }
-        match (&mut self.merge, &self.coverage) {
-            (Merge::Sum(sum), _) => *sum += integer(reply).unwrap_or(0),
-            (Merge::ByKey(values), Coverage::Keys { part, .. }) => {
-                part.iter()
+        match &mut self.merge {
+            Merge::Sum(sum) => *sum += integer(reply).unwrap_or(0),
+            Merge::ByKey(values) => {
+                keys.iter()
                     .zip(elements(reply))
                     .for_each(|(index, it)| values[index - 1] = it.to_vec());
             }
-            (Merge::Concatenate(count, bytes), _) => elements(reply).for_each(|element| {
+            Merge::Concatenate(count, bytes) => elements(reply).for_each(|element| {
                 *count += 1;
                 bytes.extend_from_slice(element);
             }),
-            (Merge::All(all), _) => {
+            Merge::All(all) => {
                 all.iter_mut()
                     .zip(elements(reply))
                     .for_each(|(all, it)| *all &= integer(it) == Some(1));
             }
             _ => {}
-        }
-        match &mut self.coverage {
-            Coverage::Keys { remaining, part, .. } => {
-                remaining.retain(|index| part.binary_search(index).is_err());
-            }
-            Coverage::Slots { remaining, part, .. } => remaining.remove_all(part),
-            Coverage::Shards { done, part } => done.extend(*part),
-            Coverage::Cursor { .. } => {}
         }
     }
 
@@ -319,6 +332,15 @@ impl Merge {
         };
         true
     }
+}
+
+/// Encodes the command with only these keys, each of which is the first of `width` arguments.
+fn encode_part(args: &Args<'_>, keys: &[usize], width: usize) -> Vec<u8> {
+    let indexes = keys.iter().flat_map(|index| *index..*index + width);
+    let arguments: Vec<_> = [0].into_iter().chain(indexes).map(|it| args.get(it)).collect();
+    let mut command = Vec::new();
+    encode_command(&mut command, arguments.into_iter());
+    command
 }
 
 fn parse_cursor(text: &[u8]) -> Option<u64> {

@@ -4,15 +4,17 @@
 //! Messages have a position, so a feed continues on the next leader. Notifications do not, because a
 //! replica produces them only on request.
 
+use std::cell::RefCell;
+
 use bytes::Bytes;
 use quoris_engine::effects::EventClass;
+use quoris_forwarding::leader::Stream;
 use quoris_proto::forwarding as wire;
-use quoris_proto::forwarding::leader_message::Body;
 
 use crate::gateway::Gateway;
 use crate::notifications::for_each_key_message;
 use crate::pubsub::backlog::end_of;
-use crate::session::{InboundStream, Kind};
+use crate::session::Kind;
 
 /// Returns the messages that a gateway has missed, or `None` if they are not all known.
 pub(super) fn missed_messages(
@@ -26,25 +28,11 @@ pub(super) fn missed_messages(
     Some(backlog.since(position).filter(|_| is_valid)?.cloned().collect())
 }
 
-/// Starts the feed of a stream that has just been confirmed.
-pub(super) fn start(gateway: &Gateway, stream: &InboundStream, missed: Vec<wire::Publication>) {
-    missed.into_iter().for_each(|message| send(stream, message));
-    stream.feed_index.set(Some(0));
-    report_progress(gateway, stream);
-}
-
-/// Tells the gateway how far it has the log, so that it can continue on a replica that has started
-/// from a snapshot after its last message.
-pub(super) fn report_progress(gateway: &Gateway, stream: &InboundStream) {
-    let (index, _) = end_of(gateway.service.applied_index());
+pub(super) fn report_progress(gateway: &Gateway, stream: &RefCell<Stream>) {
     // A node that is about to reload its state skips entries, and with them their messages.
-    if stream.feed_index.get().is_some_and(|reported| reported < index)
-        && gateway.service.replica_state().has_valid_state
-    {
-        stream.feed_index.set(Some(index));
-        stream
-            .outbox
-            .push(wire::LeaderMessage { client: 0, body: Some(Body::FeedIndex(index)) }, 0);
+    if stream.borrow().has_feed() && gateway.service.replica_state().has_valid_state {
+        let (index, _) = end_of(gateway.service.applied_index());
+        stream.borrow_mut().report_feed_index(index);
     }
 }
 
@@ -53,11 +41,11 @@ pub(crate) fn publish(gateway: &Gateway, kind: Kind, message: (&[u8], &[u8])) {
     let (mut backlog, index) =
         (gateway.pubsub.backlog.borrow_mut(), gateway.service.applied_index());
     let streams = gateway.inbound_streams.borrow();
-    let mut feeds = streams.values().filter(|it| it.feed_index.get().is_some()).peekable();
+    let mut feeds = streams.values().filter(|it| it.borrow().has_feed()).peekable();
     match index {
         Some(index) if !gateway.routing.is_single_shard() || feeds.peek().is_some() => {
             let message = backlog.push(index, message, kind == Kind::Shard);
-            feeds.for_each(|stream| send(stream, message.clone()));
+            feeds.for_each(|stream| stream.borrow_mut().publish(message.clone()));
         }
         _ => backlog.discard_through(index),
     }
@@ -66,17 +54,20 @@ pub(crate) fn publish(gateway: &Gateway, kind: Kind, message: (&[u8], &[u8])) {
 /// Sends a keyspace event to the feeds whose gateway has enabled it and has a subscriber for it.
 pub(crate) fn notify(gateway: &Gateway, class: EventClass, event: &str, db: u16, key: &[u8]) {
     for stream in gateway.inbound_streams.borrow().values() {
+        let mut stream = stream.borrow_mut();
         for_each_key_message(
-            stream.keyspace_events.get(),
+            stream.keyspace_events(),
             class,
             (event, db, key),
             |channel, payload| {
-                if gateway.pubsub.is_interested(stream.node, channel) {
+                if gateway.pubsub.is_interested(stream.node(), channel) {
                     let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
-                    send(
-                        stream,
-                        wire::Publication { channel, payload, sharded: false, position: None },
-                    );
+                    stream.publish(wire::Publication {
+                        channel,
+                        payload,
+                        sharded: false,
+                        position: None,
+                    });
                 }
             },
         );
@@ -86,14 +77,7 @@ pub(crate) fn notify(gateway: &Gateway, class: EventClass, event: &str, db: u16,
 /// Has the shard produce keyspace events while some feed has requested them.
 pub(super) fn update_notifications(gateway: &Gateway) {
     let streams = gateway.inbound_streams.borrow();
-    let is_requested = streams.values().any(|stream| stream.keyspace_events.get().is_enabled());
+    let is_requested =
+        streams.values().any(|stream| stream.borrow().keyspace_events().is_enabled());
     gateway.notifications.is_requested_remotely.set(is_requested);
-}
-
-fn send(stream: &InboundStream, message: wire::Publication) {
-    let bytes = message.channel.len() + message.payload.len();
-    stream.push(0, Body::Publication(message), bytes);
-    if stream.outbox.is_closed() {
-        stream.feed_index.set(None);
-    }
 }

@@ -1,0 +1,290 @@
+//! Decides which of a client's units form its next requests, and sends them.
+//!
+//! Units are routed just before they are sent, and again for every retry, so they follow migrations
+//! and changes of the colocation rules. The topology may be stale. The leader therefore checks the
+//! slots again, and does not execute what its shard does not own.
+
+use std::ops::Deref;
+
+use bytes::Bytes;
+use quoris_engine::{Args, CommandError};
+use quoris_proto::forwarding as wire;
+use quoris_proto::forwarding::gateway_message::Body;
+use quoris_resp::{Protocol, encode_command};
+use quoris_shard_api::parse_spans;
+use quoris_topology::{ShardId, Topology};
+use tokio::time::Instant;
+
+use super::{Client, PIPELINE_BYTES_MAX, Phase, RemoteProxy, Request};
+use crate::gateway::split::{Next, Split};
+use crate::gateway::unit::{Effect, UnitKind, WatchedSlot};
+use crate::gateway::{Forwarder, HELD_BYTES_MAX, Stream};
+
+/// No further units are sent ahead of an earlier one while this many bytes of replies wait for it.
+const STORED_BYTES_MAX: usize = 1 << 20;
+
+/// What a [`Client`] needs to know about its node and its connection. No method may use the client
+/// or the [`Forwarder`].
+pub trait Environment {
+    fn now(&self) -> Instant;
+    fn topology(&self) -> impl Deref<Target = Topology>;
+    fn is_single_shard(&self) -> bool;
+    /// Why this node serves no clients, if it does not.
+    fn membership_error(&self) -> Option<CommandError>;
+    /// Routes a unit among several shards. Its keys must be in the slot that is `watched`.
+    fn route(&self, commands: &[u8], db: u16, watched: Option<WatchedSlot>) -> Route;
+    /// The shard of a unit that has keys of one slot, and concerns no other data.
+    fn shard_of(&self, commands: &[u8], db: u16) -> Option<ShardId>;
+    /// Whether a unit may be sent ahead of those for other shards.
+    fn may_reorder(&self) -> bool;
+    /// The error for a unit that the client's user may not run.
+    fn denial(&self, commands: &[u8]) -> Option<CommandError>;
+    fn settings(&self) -> wire::Settings;
+    /// Whether the client must read its output before more is produced.
+    fn is_output_full(&self) -> bool;
+    /// The limit on the reply to a split command.
+    fn reply_bytes_max(&self) -> usize;
+}
+
+/// Where a unit runs.
+pub enum Route {
+    /// On one shard, with the slot of its keys.
+    Shard(Target, Option<WatchedSlot>),
+    Split(Box<Split>),
+    Refused(CommandError),
+}
+
+#[derive(Clone, Copy)]
+pub struct Target {
+    pub shard: ShardId,
+    /// The reply is valid only if the shard has exactly the slots that the topology shows.
+    pub needs_ownership: bool,
+}
+
+impl Client {
+    /// Sends, holds or answers the first unit.
+    pub(super) fn send_next(&mut self, forwarder: &mut Forwarder, env: &impl Environment) {
+        (self.phase, self.pipeline.generation) = (Phase::Ready, forwarder.generation);
+        if let Err(answer) = self.try_send(forwarder, env) {
+            self.answer_first(answer);
+        }
+    }
+
+    fn try_send(
+        &mut self,
+        forwarder: &mut Forwarder,
+        env: &impl Environment,
+    ) -> Result<(), Effect> {
+        let mut target = Target { shard: forwarder.own_shard, needs_ownership: false };
+        let is_routed = !env.is_single_shard() || self.pipeline.split.is_some();
+        if (is_routed || forwarder.stream(target.shard).is_none())
+            && let Some(error) = env.membership_error()
+        {
+            return Err(Effect::Error(error));
+        }
+        for (index, unit) in self.units.iter_mut().enumerate() {
+            unit.is_sent = index == 0 || !is_routed && unit.needs_leader();
+        }
+        if is_routed {
+            let Some(routed) = self.route_first(env)? else {
+                return self.send_parts(forwarder, env);
+            };
+            target = routed;
+            self.add_following_units(target.shard, env);
+        }
+        let stream = forwarder.stream(target.shard);
+        let epoch = stream.as_ref().map(|it| it.epoch);
+        if self.units[0].kind.watch().is_some_and(|watch| Some(watch.epoch) != epoch) {
+            return Err(Effect::NullArray);
+        }
+        if stream.is_some() {
+            let commands = self.sent_commands();
+            self.send(forwarder, target, commands, env);
+        } else {
+            self.hold(forwarder, target.shard);
+        }
+        Ok(())
+    }
+
+    /// Returns the target of the first unit, or `None` if that is split.
+    fn route_first(&mut self, env: &impl Environment) -> Result<Option<Target>, Effect> {
+        if self.pipeline.split.is_some() {
+            return Ok(None);
+        }
+        let unit = &mut self.units[0];
+        let watch = if let UnitKind::Watch(_) = unit.kind { self.watch } else { unit.kind.watch() };
+        let is_current =
+            |it: &WatchedSlot| it.colocation_version == env.topology().colocation().version;
+        let watched = watch.and_then(|watch| watch.slot).filter(is_current);
+        let route = env.route(&self.pipeline.commands[unit.range.clone()], unit.db, watched);
+        match (route, &mut unit.kind) {
+            (Route::Refused(error), _) => Err(Effect::Error(error)),
+            (Route::Split(split), _) => {
+                self.pipeline.split = Some(split);
+                Ok(None)
+            }
+            (Route::Shard(target, slot), UnitKind::Watch(routed_by)) => {
+                *routed_by = slot;
+                Ok(Some(target))
+            }
+            _ if watch.is_some() && watched.is_none() => Err(Effect::NullArray),
+            (Route::Shard(target, _), _) => Ok(Some(target)),
+        }
+    }
+
+    /// Marks the units after the first that can be sent to `shard` with it.
+    fn add_following_units(&mut self, shard: ShardId, env: &impl Environment) {
+        let (mut has_skipped, mut stored_bytes, may_reorder) = (false, 0, env.may_reorder());
+        for unit in self.units.iter_mut().skip(1) {
+            let is_movable = match &unit.kind {
+                UnitKind::Answered(Effect::Replies { bytes, .. }) => {
+                    stored_bytes += bytes.len();
+                    continue;
+                }
+                UnitKind::Answered(_) | UnitKind::Local => continue,
+                UnitKind::Transaction(transaction) => transaction.parts.is_none(),
+                _ => true,
+            };
+            let owner = env.shard_of(&self.pipeline.commands[unit.range.clone()], unit.db);
+            has_skipped |= owner != Some(shard);
+            if has_skipped
+                && !(owner.is_some()
+                    && may_reorder
+                    && is_movable
+                    && stored_bytes < STORED_BYTES_MAX)
+            {
+                return;
+            }
+            unit.is_sent = owner == Some(shard);
+        }
+    }
+
+    /// Concatenates the commands of the units that are marked as sent.
+    #[inline]
+    fn sent_commands(&mut self) -> Bytes {
+        let (start, mut db) = (self.units[0].range.start, self.units[0].db);
+        let end = self.units.iter().filter(|unit| unit.is_sent).try_fold(start, |end, unit| {
+            (unit.range.start == end && unit.db == db).then_some(unit.range.end)
+        });
+        if let Some(end) = end {
+            return self.pipeline.commands.slice(start..end);
+        }
+        // Only the last unit can be large. It waits for the next request instead of being copied.
+        if let Some(last) = self.units.iter_mut().rfind(|unit| unit.is_sent) {
+            last.is_sent = last.range.len() <= PIPELINE_BYTES_MAX;
+        }
+        let mut commands = Vec::new();
+        for unit in self.units.iter().filter(|unit| unit.is_sent) {
+            if std::mem::replace(&mut db, unit.db) != unit.db {
+                encode_command(&mut commands, [b"SELECT", db.to_string().as_bytes()].into_iter());
+            }
+            commands.extend_from_slice(&self.pipeline.commands[unit.range.clone()]);
+        }
+        commands.into()
+    }
+
+    /// Sends the next parts of the split unit together, once all their shards have a stream.
+    fn send_parts(
+        &mut self,
+        forwarder: &mut Forwarder,
+        env: &impl Environment,
+    ) -> Result<(), Effect> {
+        let split = self.pipeline.split.as_mut().expect("a unit without a target is split");
+        let command = self.pipeline.commands.slice(self.units[0].range.clone());
+        let spans = parse_spans(&command);
+        let parts =
+            match split.next(&Args::new(&command, &spans), self.units[0].db, &env.topology()) {
+                Next::Parts(parts) => parts,
+                Next::Done(reply) => return Err(Effect::reply(reply)),
+                Next::Unassigned => return Err(Effect::Error(Route::unassigned())),
+            };
+        match parts.iter().find(|part| forwarder.stream(part.target.shard).is_none()) {
+            Some(part) => self.hold(forwarder, part.target.shard),
+            None => parts.into_iter().for_each(|part| {
+                let commands = part.command.map_or_else(|| command.clone(), Bytes::from);
+                self.send(forwarder, part.target, commands, env);
+            }),
+        }
+        Ok(())
+    }
+
+    fn hold(&mut self, forwarder: &mut Forwarder, shard: ShardId) {
+        let was_accepted = self.pipeline.held_since.is_some() || self.pipeline.is_blocked;
+        if was_accepted || forwarder.held_bytes < HELD_BYTES_MAX {
+            self.phase = Phase::Held(shard);
+        } else {
+            self.time_out(forwarder);
+        }
+    }
+
+    fn send(
+        &mut self,
+        forwarder: &mut Forwarder,
+        target: Target,
+        commands: Bytes,
+        env: &impl Environment,
+    ) {
+        let Target { shard, needs_ownership } = target;
+        forwarder.stats.requests += 1;
+        let stream = forwarder.stream(shard).expect("the caller has found the stream");
+        if !self.proxies.iter().any(|it| it.shard == shard && it.has_settings) {
+            self.send_settings(stream, env.settings());
+        }
+        self.last_number += 1;
+        let (pipeline, number) = (&self.pipeline, self.last_number);
+        let (may_block, is_part) = (self.blocking_command().is_some(), pipeline.split.is_some());
+        let elapsed = pipeline.started_at.filter(|_| may_block).map(|it| env.now() - it);
+        let request = wire::Request {
+            number,
+            commands,
+            db: self.units[0].db.into(),
+            resp3: pipeline.protocol == Protocol::Resp3,
+            may_block,
+            elapsed_ms: elapsed.map_or(0, |elapsed| elapsed.as_millis() as u64),
+            keeps_watches: pipeline.keeps_watches,
+            has_caching_override: pipeline.has_caching_override,
+            ownership: needs_ownership.then(|| ownership(&env.topology(), shard)),
+            is_routed: is_part || !env.is_single_shard(),
+            acl_version: pipeline.acl_version,
+        };
+        stream.send(self.id, Body::Request(request));
+        self.requests.push(Request { shard, number, is_part, is_in_doubt: false });
+    }
+
+    /// Has the settings sent again with the next request to each shard.
+    pub fn invalidate_settings(&mut self) {
+        self.proxies.iter_mut().for_each(|proxy| proxy.has_settings = false);
+    }
+
+    /// Sends the settings to all proxies now. A client that tracks keys needs one in every shard.
+    pub fn update_settings(&mut self, forwarder: &mut Forwarder, settings: &wire::Settings) {
+        for stream in forwarder.confirmed_streams() {
+            if settings.tracking.is_some() || self.proxies.iter().any(|it| it.shard == stream.shard)
+            {
+                self.send_settings(stream, settings.clone());
+            }
+        }
+    }
+
+    fn send_settings(&mut self, stream: &mut Stream, settings: wire::Settings) {
+        stream.send(self.id, Body::Settings(settings));
+        self.proxies.retain(|proxy| proxy.shard != stream.shard);
+        self.proxies.push(RemoteProxy { shard: stream.shard, has_settings: true });
+    }
+}
+
+impl Route {
+    /// The error for a slot without an owner.
+    pub fn unassigned() -> CommandError {
+        CommandError::text(quoris_topology::Down::SlotNotServed.to_string())
+    }
+}
+
+fn ownership(topology: &Topology, shard: ShardId) -> wire::Ownership {
+    let bounds =
+        topology.slots_of(shard).into_iter().flat_map(|range| [range.start(), range.end()]);
+    wire::Ownership {
+        slot_ranges: bounds.map(|slot| slot.number().into()).collect(),
+        colocation_version: topology.colocation().version,
+    }
+}

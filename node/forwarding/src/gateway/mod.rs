@@ -1,0 +1,356 @@
+//! The gateway's side: a [`Forwarder`] for the streams of a node, and a [`Client`] per connection.
+
+mod client;
+mod split;
+mod unit;
+
+use std::collections::BTreeMap;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use quoris_config::KeyspaceEvents;
+use quoris_proto::forwarding::gateway_message::Body;
+use quoris_proto::forwarding::{self as wire, leader_message};
+use quoris_topology::ShardId;
+use tokio::time::Instant;
+
+pub use self::client::{Client, Environment, Route, Status, Target};
+pub use self::split::Split;
+pub use self::unit::{Effect, Failure, ForwardedTransaction, Part, UnitKind, Watch, WatchedSlot};
+use crate::channel::{Link, Sender};
+use crate::{ClientId, StreamError};
+
+/// Further commands are rejected while those that wait for a leader take this many bytes.
+const HELD_BYTES_MAX: usize = 64 << 20;
+
+/// Counters since the node started.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stats {
+    /// Requests sent, each with one or more commands.
+    pub requests: u64,
+    /// Streams that a leader has confirmed.
+    pub streams_opened: u64,
+    /// Requests that were answered from the session table after their stream had ended.
+    pub recovered_requests: u64,
+    /// Commands and transactions that got a [`Failure`].
+    pub failed_commands: u64,
+    /// How often the node has resumed service after it had drained and closed its clients.
+    pub client_releases: u64,
+}
+
+/// This gateway's session in the session table of one shard.
+#[derive(Default)]
+struct Session {
+    /// `None` before the first stream, and after the session has expired.
+    id: Option<u64>,
+    /// The epoch of the latest stream that a leader has confirmed; 0 if none.
+    confirmed_epoch: u64,
+    /// The term of that stream, unless its leader has ended it.
+    unended_term: Option<u64>,
+    /// How far the gateway has the feed of another shard.
+    feed_position: Option<wire::Position>,
+}
+
+struct Stream {
+    shard: ShardId,
+    /// Unique among all streams of this node.
+    epoch: u64,
+    link: Link,
+    is_confirmed: bool,
+    /// The version of the ACL users that the leader was last told.
+    acl_version: u64,
+    sender: Sender<wire::GatewayMessage>,
+}
+
+impl Stream {
+    fn send(&mut self, client: ClientId, body: Body) {
+        let message = wire::GatewayMessage { client, body: Some(body) };
+        self.sender.send(message, /* is_push */ false);
+    }
+}
+
+/// What the caller must do about a leader's message.
+pub enum Event {
+    /// Pass it to [`Client::on_message`].
+    Client(ClientId, leader_message::Body),
+    /// Pass it to [`Client::settle`] of every client.
+    Opened(Settlement),
+    /// Deliver it to the subscribers.
+    Publication(wire::Publication),
+}
+
+/// What a new stream reveals about the previous ones.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub struct Settlement {
+    shard: ShardId,
+    /// The executed prefixes, by client and request number.
+    records: BTreeMap<(ClientId, u64), wire::Executed>,
+    /// The previous leader has crashed or hung. After a transfer the leader ends the stream, and
+    /// after a broken connection the term is the same.
+    has_leader_failed: bool,
+    pub session: u64,
+    /// The shard has discarded the session, and the stream ends.
+    pub is_expired: bool,
+    /// Pub/sub messages in the shard's log may have been missed.
+    pub has_feed_gap: bool,
+    /// There was an earlier feed, so keyspace notifications may have been missed.
+    pub resumes_feed: bool,
+}
+
+/// A gateway's end of its streams to the leaders.
+pub struct Forwarder {
+    own_shard: ShardId,
+    sessions: BTreeMap<ShardId, Session>,
+    /// At most one per shard.
+    streams: Vec<Stream>,
+    last_epoch: u64,
+    /// The version of the ACL users that this node enforces.
+    acl_version: u64,
+    /// Counts the changes of the topology.
+    generation: u64,
+    /// The clients that wait for a leader, and the size of their commands.
+    held: BTreeMap<ClientId, usize>,
+    held_bytes: usize,
+    /// A write to the own shard has timed out in doubt, and can commit until the next stream opens.
+    has_unfenced_write: bool,
+    /// When the last stream ended.
+    disconnected_at: Option<Instant>,
+    /// The number of drains in progress.
+    drains: u8,
+    stats: Stats,
+}
+
+impl Forwarder {
+    pub fn new(own_shard: ShardId) -> Self {
+        Forwarder {
+            own_shard,
+            sessions: BTreeMap::new(),
+            streams: Vec::new(),
+            last_epoch: 0,
+            acl_version: 0,
+            generation: 0,
+            held: BTreeMap::new(),
+            held_bytes: 0,
+            has_unfenced_write: false,
+            disconnected_at: None,
+            drains: 0,
+            stats: Stats::default(),
+        }
+    }
+
+    /// Starts a stream to a shard that has none. The caller adds the addresses and the
+    /// [requests in doubt](Client::request_in_doubt) to the result. `seed` is random.
+    pub fn open(&mut self, shard: ShardId, link: Link, seed: u64) -> wire::Open {
+        self.last_epoch += 1;
+        let (epoch, acl_version, sender) = (self.last_epoch, self.acl_version, Sender::new(link));
+        self.streams.push(Stream { shard, epoch, link, is_confirmed: false, acl_version, sender });
+        let session = self.sessions.entry(shard).or_default();
+        wire::Open {
+            session: *session.id.get_or_insert(seed),
+            epoch,
+            previous_epoch: session.confirmed_epoch,
+            acl_version,
+            feed: (shard != self.own_shard)
+                .then_some(wire::Feed { position: session.feed_position }),
+            ..wire::Open::default()
+        }
+    }
+
+    /// Ends the stream to `shard`. If it was confirmed, returns true, and the caller must call
+    /// [`Client::on_stream_lost`] for every client.
+    pub fn close(&mut self, shard: ShardId, now: Instant) -> bool {
+        let removed = self.streams.extract_if(.., |it| it.shard == shard).next();
+        let Some(mut stream) = removed else { return false };
+        stream.sender.close();
+        if stream.is_confirmed {
+            self.disconnected_at = Some(now);
+        }
+        stream.is_confirmed
+    }
+
+    /// Returns the next frame of the stream with this epoch, or `None` once that is closed.
+    pub fn poll_frame(&mut self, epoch: u64, cx: &Context<'_>) -> Poll<Option<wire::GatewayFrame>> {
+        let Some(sender) = self.sender(epoch) else { return Poll::Ready(None) };
+        let frame = |(messages, flow)| wire::GatewayFrame { open: None, messages, flow };
+        sender.poll_frame(cx).map(|it| it.map(frame))
+    }
+
+    /// Handles the flow control fields of a leader's frame. While `is_full`, that leader starts no
+    /// large response.
+    pub fn on_flow(&mut self, epoch: u64, flow: Option<wire::Flow>, is_full: bool) {
+        if let Some(sender) = self.sender(epoch) {
+            flow.inspect(|flow| sender.on_flow(*flow));
+            sender.set_full(is_full);
+        }
+    }
+
+    /// Handles a complete message on the stream to `shard`.
+    ///
+    /// # Errors
+    /// The caller must [close](Forwarder::close) the stream.
+    #[inline]
+    pub fn on_message(
+        &mut self,
+        shard: ShardId,
+        message: wire::LeaderMessage,
+    ) -> Result<Option<Event>, StreamError> {
+        use leader_message::Body::{Ended, FeedIndex, Opened, Probe, Publication};
+        match (message.body.ok_or(StreamError::InvalidMessage)?, self.stream(shard)) {
+            (Opened(opened), None) => {
+                return Ok(Some(Event::Opened(self.on_opened(shard, opened))));
+            }
+            (_, None) => return Err(StreamError::Refused),
+            (Ended(_), _) => {
+                self.on_ended(shard);
+                return Err(StreamError::Ended);
+            }
+            (Probe(probe), Some(stream)) => stream.send(0, Body::Probe(probe)),
+            (FeedIndex(log_index), _) => {
+                self.session(shard).feed_position =
+                    Some(wire::Position { log_index, ordinal: u64::MAX });
+            }
+            (Publication(message), _) => {
+                message.position.inspect(|it| self.session(shard).feed_position = Some(*it));
+                return Ok(Some(Event::Publication(message)));
+            }
+            (body, _) => return Ok(Some(Event::Client(message.client, body))),
+        }
+        Ok(None)
+    }
+
+    /// Records that a leader has ended the latest confirmed stream, which may be closed already.
+    pub fn on_ended(&mut self, shard: ShardId) {
+        self.session(shard).unended_term = None;
+    }
+
+    fn on_opened(&mut self, shard: ShardId, opened: wire::Opened) -> Settlement {
+        let wire::Opened { is_expired, executed, has_feed_gap, term } = opened;
+        let session = self.sessions.entry(shard).or_default();
+        let mut settlement = Settlement {
+            shard,
+            records: BTreeMap::new(),
+            has_leader_failed: session
+                .unended_term
+                .take()
+                .is_some_and(|it| it != term || is_expired),
+            session: session.id.unwrap_or_default(),
+            is_expired,
+            has_feed_gap,
+            resumes_feed: session.feed_position.is_some(),
+        };
+        if is_expired {
+            (session.id, session.confirmed_epoch) = (None, 0);
+            return settlement;
+        }
+        let stream = self.streams.iter_mut().find(|it| it.shard == shard).expect("it was opened");
+        (session.confirmed_epoch, session.unended_term) = (stream.epoch, Some(term));
+        stream.is_confirmed = true;
+        for record in executed {
+            let wire::RequestId { client, number } = record.id.unwrap_or_default();
+            stream.send(client, Body::Release(number));
+            settlement.records.insert((client, number), record);
+        }
+        self.has_unfenced_write &= shard != self.own_shard;
+        self.stats.streams_opened += 1;
+        self.report_acl_version();
+        settlement
+    }
+
+    /// Records a change of the topology. The caller must already have
+    /// [unblocked](Client::unblock) the clients whose commands the users of `acl_version` deny.
+    pub fn on_topology_changed(&mut self, acl_version: u64) {
+        self.generation += 1;
+        self.acl_version = acl_version;
+        self.report_acl_version();
+    }
+
+    fn report_acl_version(&mut self) {
+        let version = self.acl_version;
+        for stream in self.confirmed_streams().filter(|it| it.acl_version != version) {
+            stream.acl_version = version;
+            stream.send(0, Body::AclVersion(version));
+        }
+    }
+
+    /// Asks the leaders of the other shards for these keyspace notifications.
+    pub fn request_keyspace_events(&mut self, events: KeyspaceEvents) {
+        let own_shard = self.own_shard;
+        for stream in self.confirmed_streams().filter(|it| it.shard != own_shard) {
+            stream.send(0, Body::KeyspaceEvents(events.to_string()));
+        }
+    }
+
+    /// Starts a drain, during which the caller dispatches no further commands.
+    pub fn drain(&mut self) {
+        self.drains += 1;
+    }
+
+    /// Undoes one call of [`Forwarder::drain`].
+    pub fn end_drain(&mut self) {
+        self.drains -= 1;
+        self.stats.client_releases += 1;
+    }
+
+    #[inline]
+    pub fn is_draining(&self) -> bool {
+        self.drains > 0
+    }
+
+    /// Whether a gateway that holds the leader lease may serve reads without forwarding them.
+    #[inline]
+    pub fn allows_local_reads(&self) -> bool {
+        !self.is_draining() && !self.has_unfenced_write
+    }
+
+    /// Whether this node has sent requests to itself that it has yet to receive.
+    #[inline]
+    pub fn has_local_backlog(&self) -> bool {
+        self.streams.iter().any(|it| it.link == Link::Local && it.sender.bytes() > 0)
+    }
+
+    /// The number of shards whose leader has confirmed a stream.
+    pub fn stream_count(&self) -> usize {
+        self.streams.iter().filter(|it| it.is_confirmed).count()
+    }
+
+    /// The time since it last had any stream; `None` if it has never had one.
+    pub fn disconnected_for(&self, now: Instant) -> Option<Duration> {
+        let connected_at = (self.stream_count() > 0).then_some(now).or(self.disconnected_at);
+        connected_at.map(|at| now - at)
+    }
+
+    /// The clients whose commands wait for a leader. The caller must [retry](Client::retry) them
+    /// periodically.
+    pub fn held(&self) -> impl ExactSizeIterator<Item = ClientId> {
+        self.held.keys().copied()
+    }
+
+    pub fn stats(&self) -> Stats {
+        self.stats
+    }
+
+    fn set_held(&mut self, client: ClientId, bytes: Option<usize>) {
+        let previous = match bytes {
+            Some(bytes) => self.held.insert(client, bytes),
+            None => self.held.remove(&client),
+        };
+        self.held_bytes = self.held_bytes + bytes.unwrap_or(0) - previous.unwrap_or(0);
+    }
+
+    fn session(&mut self, shard: ShardId) -> &mut Session {
+        self.sessions.entry(shard).or_default()
+    }
+
+    fn sender(&mut self, epoch: u64) -> Option<&mut Sender<wire::GatewayMessage>> {
+        self.streams.iter_mut().find(|it| it.epoch == epoch).map(|it| &mut it.sender)
+    }
+
+    fn confirmed_streams(&mut self) -> impl Iterator<Item = &mut Stream> {
+        self.streams.iter_mut().filter(|it| it.is_confirmed)
+    }
+
+    #[inline]
+    fn stream(&mut self, shard: ShardId) -> Option<&mut Stream> {
+        self.confirmed_streams().find(|it| it.shard == shard)
+    }
+}

@@ -1,0 +1,172 @@
+//! The units of a client's pipeline, and the effects that they end in.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use quoris_engine::{CommandError, Slot};
+use quoris_shard_api::Transaction;
+
+/// A command, transaction or ready reply. Each produces one reply to the client.
+pub(super) struct Unit {
+    /// Its RESP commands among those of its pipeline.
+    pub(super) range: Range<usize>,
+    pub(super) db: u16,
+    pub(super) kind: UnitKind,
+    /// It is part of the latest request.
+    pub(super) is_sent: bool,
+}
+
+impl Unit {
+    #[inline]
+    pub(super) fn needs_leader(&self) -> bool {
+        !matches!(self.kind, UnitKind::Local | UnitKind::Answered(_))
+    }
+
+    /// Stores the leader's reply.
+    pub(super) fn answer(&mut self, reply: Bytes) {
+        let parts =
+            if let UnitKind::Transaction(it) = &mut self.kind { it.parts.take() } else { None };
+        self.kind = UnitKind::Answered(match parts {
+            Some(parts) => Effect::Complete(parts, reply),
+            None => Effect::reply(reply),
+        });
+    }
+
+    /// Answers it with an error instead of sending it.
+    pub(super) fn fail(&mut self, failure: Failure) {
+        if self.needs_leader() {
+            self.kind = UnitKind::Answered(Effect::Fail(failure));
+        }
+    }
+}
+
+/// Where a client has watched keys since it last unwatched.
+#[derive(Clone, Copy)]
+pub struct Watch {
+    /// The epoch of the stream that carried the first `WATCH`. No other stream has that key.
+    pub(super) epoch: u64,
+    /// `None` if the cluster had one shard.
+    pub(super) slot: Option<WatchedSlot>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct WatchedSlot {
+    pub slot: Slot,
+    pub colocation_version: u64,
+}
+
+pub enum UnitKind {
+    Read,
+    Write,
+    /// A command that may block.
+    Blocking {
+        writes: bool,
+    },
+    /// `WATCH`, with the slot by which it was routed.
+    Watch(Option<WatchedSlot>),
+    /// A node command that concerns the leader. The session table does not record it, so it is sent
+    /// again only if `is_repeatable`.
+    Node {
+        is_repeatable: bool,
+    },
+    Transaction(Box<ForwardedTransaction>),
+    /// A node command that the gateway runs once the replies before it are delivered.
+    Local,
+    Answered(Effect),
+}
+
+impl UnitKind {
+    /// The watched keys of a transaction.
+    #[inline]
+    pub(super) fn watch(&self) -> Option<Watch> {
+        match self {
+            Self::Transaction(transaction) => transaction.watch,
+            _ => None,
+        }
+    }
+
+    /// Whether it may change the state of the shard.
+    pub fn writes(&self) -> bool {
+        match self {
+            Self::Write => true,
+            Self::Read | Self::Watch(_) | Self::Local | Self::Answered(_) => false,
+            Self::Blocking { writes } => *writes,
+            Self::Node { is_repeatable } => !is_repeatable,
+            Self::Transaction(transaction) => transaction.writes,
+        }
+    }
+}
+
+pub struct ForwardedTransaction {
+    /// The number of its commands that the leader runs.
+    pub command_count: usize,
+    pub writes: bool,
+    pub watch: Option<Watch>,
+    /// The queued commands and where each gets its reply, unless the leader answers all.
+    pub parts: Option<Box<(Transaction, Vec<Part>)>>,
+}
+
+/// Where a command of a transaction gets its reply.
+pub enum Part {
+    Leader,
+    /// A node command, which the gateway runs after the transaction has committed.
+    Gateway,
+    /// A message that is published through the log. The gateway counts the receivers.
+    Publish,
+    Error(CommandError),
+}
+
+/// What the caller must do for a client.
+pub enum Effect {
+    /// Append the encoded replies to `count` units.
+    Replies {
+        bytes: Bytes,
+        count: usize,
+    },
+    /// Reply to an aborted `EXEC`, or to a blocking command that has timed out.
+    NullArray,
+    /// Reply that the command is refused.
+    Error(CommandError),
+    /// Reply that forwarding has failed.
+    Fail(Failure),
+    /// Run a [`UnitKind::Local`]. `follows_failure` tells whether its pipeline has had a [`Failure`].
+    Run {
+        command: Bytes,
+        db: u16,
+        follows_failure: bool,
+    },
+    /// Merge the leader's reply to `EXEC` with the parts that the gateway produces.
+    Complete(Box<(Transaction, Vec<Part>)>, Bytes),
+    /// Invalidate these keys, or all if there are none, provided that the client tracks keys.
+    Invalidate(Vec<Bytes>),
+    /// Reserve memory until the next reply, or call [`Client::postpone`](super::Client::postpone).
+    Reserve {
+        used_bytes: usize,
+        estimated_bytes: usize,
+    },
+    /// All units are answered, so dispatch the client's next commands.
+    Finished,
+    CloseAfterReplies,
+    Close,
+}
+
+impl Effect {
+    /// The encoded reply to one unit.
+    pub fn reply(bytes: impl Into<Bytes>) -> Self {
+        Effect::Replies { bytes: bytes.into(), count: 1 }
+    }
+}
+
+/// Why a unit has no reply from a leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Failure {
+    NotExecuted,
+    OutcomeUnknown,
+    /// It was executed, but its reply was too large to be stored.
+    ReplyLost,
+    /// Its request has stalled or crashed a leader.
+    Fatal,
+    /// Two leaders in a row have failed with it in flight.
+    LeadersFailed,
+    Other(CommandError),
+}

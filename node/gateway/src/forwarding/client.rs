@@ -1,0 +1,235 @@
+//! Carries out the effects of a standalone client's state machine.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use quoris_engine::error::REPLY_TOO_LARGE;
+use quoris_engine::{Args, CommandError};
+use quoris_forwarding::gateway::{Effect, Failure, Part, Status};
+use quoris_resp::{Writer, split_reply};
+use quoris_shard_api::{Client as _, Transaction, parse_spans};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::RETRY_INTERVAL;
+use super::route::ClientView;
+use crate::clients::LARGE_OUTPUT_BYTES;
+use crate::command_timer::CommandTimer;
+use crate::gateway::Gateway;
+use crate::node_error;
+use crate::observe::ExecutedCommand;
+use crate::registry::{CommandEntry, Pipelining};
+use crate::session::{ConnectionState, Kind, ReplyMode, Session, apply_reply_mode};
+
+/// Polls a client until it has no effect left, and parks its connection accordingly.
+pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
+    let Some(client) = session.standalone() else { return };
+    let (view, forwarder) = (ClientView { gateway, session }, &gateway.forwarder);
+    loop {
+        if session.is_closed() {
+            return client.borrow_mut().disconnect(&mut forwarder.borrow_mut());
+        }
+        let Some(effect) = client.borrow_mut().poll(&mut forwarder.borrow_mut(), &view) else {
+            break;
+        };
+        apply(gateway, session, effect);
+    }
+    let client = client.borrow();
+    if client.is_held() {
+        gateway.client_held.notify_one();
+    }
+    let enter = |state| session.state.replace(state) != state;
+    match client.status() {
+        Status::Sent { may_block: false } => session.state.set(ConnectionState::Batch),
+        Status::Sent { may_block: true } => session.state.set(ConnectionState::FirstAttempt),
+        // This sends earlier replies, and then lets the connection watch for a disconnect.
+        Status::Blocked if enter(ConnectionState::Blocked { memory_bytes: 0 }) => {
+            gateway.clients.flusher.mark_dirty(session);
+        }
+        Status::Held if enter(ConnectionState::Forwarding) => session.transport.wake_if_stalled(),
+        Status::Throttled => {
+            session.state.set(ConnectionState::Forwarding);
+            // The connection's task continues after the flusher has run.
+            session.transport.mark_stalled();
+            gateway.clients.flusher.mark_dirty(session);
+        }
+        Status::Idle | Status::Blocked | Status::Held => {}
+    }
+}
+
+fn apply(gateway: &Rc<Gateway>, session: &Rc<Session>, effect: Effect) {
+    let protocol = session.options.protocol.get();
+    match effect {
+        Effect::Replies { bytes, count } => {
+            let mut rest = &bytes[..];
+            for _ in (1..count).take_while(|_| session.options.reply_mode.get() != ReplyMode::On) {
+                rest = split_reply(rest).unwrap_or_default().1;
+                session.options.end_command();
+            }
+            reply(gateway, session, rest.len(), |output| output.extend_from_slice(rest));
+        }
+        Effect::NullArray => {
+            reply(gateway, session, 0, |it| Writer::new(it, protocol).null_array())
+        }
+        Effect::Error(error) => {
+            gateway.stats.count_error(&error);
+            reply(gateway, session, 0, |it| Writer::new(it, protocol).error(error.as_str()));
+        }
+        Effect::Fail(failure) => apply(gateway, session, Effect::Error(error_of(failure))),
+        Effect::Run { command, db, follows_failure } => {
+            let spans = parse_spans(&command);
+            let args = Args::new(&command, &spans);
+            let entry = gateway.registry.find(&args).expect("the command has been dispatched");
+            if follows_failure && entry.pipelining == Pipelining::AfterCommit {
+                return apply(gateway, session, Effect::Fail(Failure::NotExecuted));
+            }
+            reply(gateway, session, 0, |output| {
+                let duration = run_node_command(gateway, session, entry, args, output);
+                gateway.after_command(&ExecutedCommand { session, entry, args, db, duration });
+            });
+        }
+        Effect::Complete(parts, bytes) => reply(gateway, session, bytes.len(), |output| {
+            complete_transaction(gateway, session, &parts, &bytes, output);
+        }),
+        Effect::Invalidate(keys) => gateway.tracking.relay(session, &keys),
+        Effect::Reserve { used_bytes, estimated_bytes } => {
+            reserve_reply(gateway, session, used_bytes, estimated_bytes);
+            // The connection's task does not run between two parts.
+            gateway.clients.update_client_memory(session);
+        }
+        Effect::Finished => {
+            session.state.set(ConnectionState::Ready);
+            session.has_pending_commands.set(session.input_bytes() > 0);
+            gateway.clients.flusher.mark_dirty(session);
+        }
+        Effect::CloseAfterReplies => session.transport.close_after_reply(),
+        Effect::Close => session.transport.kill(),
+    }
+}
+
+/// Appends a reply of at least `bytes`, or closes the client if that does not fit.
+fn reply(gateway: &Gateway, session: &Rc<Session>, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    session.accounting.reply_reservation.take();
+    let mut output = gateway.clients.take_output(session);
+    let reply_start = output.len();
+    if output.try_reserve(bytes).is_err() {
+        return gateway.clients.evict_for_oversized_reply(session, reply_start);
+    }
+    write(&mut output);
+    apply_reply_mode(session, &mut output, reply_start);
+    let capacity = output.capacity();
+    gateway.clients.restore_output(session, output);
+    gateway.clients.count_output(session, capacity);
+    gateway.clients.flusher.mark_dirty(session);
+}
+
+fn error_of(failure: Failure) -> CommandError {
+    match failure {
+        Failure::NotExecuted => node_error::TRY_AGAIN,
+        Failure::OutcomeUnknown => node_error::OUTCOME_UNKNOWN,
+        Failure::ReplyLost => node_error::REPLY_LOST,
+        Failure::Fatal => node_error::FATAL_REQUEST,
+        Failure::LeadersFailed => node_error::LEADERS_FAILED,
+        Failure::Other(error) => error,
+    }
+}
+
+/// Runs and counts a node command. Returns its duration if it was timed individually.
+fn run_node_command(
+    gateway: &Gateway,
+    session: &Rc<Session>,
+    entry: &CommandEntry,
+    args: Args<'_>,
+    output: &mut Vec<u8>,
+) -> Option<std::time::Duration> {
+    let mut timer = CommandTimer::new(&gateway.stats, &gateway.instruments, Instant::now());
+    timer.before_command(entry);
+    gateway.run_at_delivery(session, entry, args, output);
+    let duration = timer.after_command(entry);
+    timer.flush();
+    duration
+}
+
+/// Appends the reply to `EXEC`, merging the leader's `reply` with those that the gateway produces.
+fn complete_transaction(
+    gateway: &Rc<Gateway>,
+    session: &Rc<Session>,
+    (queued, parts): &(Transaction, Vec<Part>),
+    reply: &[u8],
+    output: &mut Vec<u8>,
+) {
+    let header_end = reply.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+    if !matches!(reply, [b'*', b'0'..=b'9', ..]) {
+        // The transaction was aborted.
+        return output.extend_from_slice(reply);
+    }
+    let mut elements = &reply[header_end..];
+    Writer::new(output, session.options.protocol.get()).array(parts.len());
+    session.in_exec.set(true);
+    for ((_, request), part) in queued.requests().zip(parts) {
+        let entry = gateway.registry.entry(request.command_index);
+        let mut element = &[][..];
+        if matches!(part, Part::Leader | Part::Publish) {
+            (element, elements) = split_reply(elements).unwrap_or_default();
+        }
+        let mut writer = Writer::new(output, session.options.protocol.get());
+        match part {
+            Part::Publish if element.starts_with(b"+") => {
+                let is_sharded = entry.command.spec.name == "spublish";
+                let kind = if is_sharded { Kind::Shard } else { Kind::Channel };
+                writer.count(gateway.pubsub.receiver_count(session, kind, &request.args[1]));
+            }
+            Part::Leader | Part::Publish => writer.raw(element),
+            Part::Error(error) => writer.error(error.as_str()),
+            Part::Gateway => {
+                run_node_command(gateway, session, entry, request.args, output);
+            }
+        }
+    }
+    session.leave_exec();
+}
+
+/// Reserves memory for the reply to a split command, or postpones the command until there is some.
+fn reserve_reply(
+    gateway: &Rc<Gateway>,
+    session: &Rc<Session>,
+    used_bytes: usize,
+    estimated_bytes: usize,
+) {
+    let bytes_max = gateway.clients.limits.buffers.partial_reply_bytes;
+    let bytes = estimated_bytes.min(bytes_max);
+    let reservation = &mut *session.accounting.reply_reservation.borrow_mut();
+    if used_bytes.min(bytes) <= reservation.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+        || bytes <= LARGE_OUTPUT_BYTES.min(bytes_max / 4)
+        || gateway.clients.admits_partial_reply(bytes)
+    {
+        return;
+    }
+    drop(reservation.take());
+    *reservation =
+        Arc::clone(&gateway.clients.partial_replies).try_acquire_many_owned(bytes as u32).ok();
+    if let (None, Some(client)) = (reservation, session.standalone()) {
+        client.borrow_mut().postpone();
+        gateway.tasks.spawn(resume_with_reservation(Rc::clone(gateway), Rc::clone(session), bytes));
+    }
+}
+
+async fn resume_with_reservation(gateway: Rc<Gateway>, session: Rc<Session>, bytes: usize) {
+    let limit = gateway.config.borrow().standalone_timeout();
+    let budget = Arc::clone(&gateway.clients.partial_replies);
+    let reservation = timeout(limit, budget.acquire_many_owned(bytes as u32)).await;
+    // Complete replies may also be waiting for their clients.
+    let deadline = Instant::now() + gateway.cluster.peers.timing().leaderless_timeout();
+    while reservation.is_ok() && gateway.clients.is_contended(&session) {
+        if Instant::now() >= deadline {
+            gateway.clients.end_contention(&session);
+            break;
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    let error = reservation.is_err().then_some(REPLY_TOO_LARGE);
+    if session.standalone().is_some_and(|client| client.borrow_mut().resume(error)) {
+        session.accounting.reply_reservation.replace(reservation.ok().and_then(Result::ok));
+        advance(&gateway, &session);
+    }
+}

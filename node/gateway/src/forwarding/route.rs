@@ -1,0 +1,272 @@
+//! Answers the questions of a client's state machine, above all to which shard a command goes.
+
+use std::ops::Deref;
+
+use bytes::Bytes;
+use quoris_engine::{Args, CommandError, Slot};
+use quoris_forwarding::gateway::{Environment, Route, Split, Target, WatchedSlot};
+use quoris_proto::forwarding as wire;
+use quoris_proto::forwarding::tracking::Mode as WireMode;
+use quoris_resp::{parse_i64, split_reply};
+use quoris_shard_api::{Client as _, parse_spans};
+use quoris_topology::{ShardId, Topology};
+use quoris_types::colocation::Colocation;
+use tokio::time::Instant;
+
+use crate::clients::OUTPUT_PAUSE_BYTES;
+use crate::cross_slot::{self, KeySet};
+use crate::dispatch::PUBLISH_COMMAND;
+use crate::gateway::Gateway;
+use crate::node_error;
+use crate::registry::{CommandEntry, MultiRole};
+use crate::routing::{for_each_key, runs_script};
+use crate::session::{Mode, Session};
+use crate::transactions::condition_keys;
+
+pub(super) struct ClientView<'a> {
+    pub(super) gateway: &'a Gateway,
+    pub(super) session: &'a Session,
+}
+
+impl Environment for ClientView<'_> {
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn topology(&self) -> impl Deref<Target = Topology> {
+        self.gateway.cluster.view.topology()
+    }
+
+    fn is_single_shard(&self) -> bool {
+        self.gateway.routing.is_single_shard()
+    }
+
+    fn membership_error(&self) -> Option<CommandError> {
+        self.gateway.check_membership().err()
+    }
+
+    fn route(&self, commands: &[u8], db: u16, watched: Option<WatchedSlot>) -> Route {
+        let (gateway, topology) = (self.gateway, self.topology());
+        let mut extent = Extent::of(gateway, commands, db, topology.colocation());
+        if let Some(split) = extent.split(gateway, commands) {
+            return Route::Split(Box::new(split));
+        }
+        extent.default_slot = watched.map(|it| it.slot).or(extent.default_slot);
+        let is_other_slot = |slot| watched.is_some_and(|it| it.slot != slot);
+        if extent.is_cross_slot() || extent.keys.slot().is_some_and(is_other_slot) {
+            if extent.has_several_databases {
+                return Route::Refused(node_error::CROSS_SLOT);
+            }
+            if watched.is_some() && !extent.is_cross_slot() {
+                // The prefix of the watched keys is not known.
+                extent.keys.add(db, b"");
+            }
+            let scope = gateway.cross_slot.record(&extent.keys, db, extent.command_name());
+            return Route::Refused(cross_slot::error(&scope));
+        }
+        let Some(shard) = extent.shard(gateway, &topology) else {
+            return Route::Refused(Route::unassigned());
+        };
+        let colocation_version = topology.colocation().version;
+        let slot = extent.keys.slot().map(|slot| WatchedSlot { slot, colocation_version });
+        Route::Shard(Target { shard, needs_ownership: extent.needs_ownership }, slot)
+    }
+
+    fn shard_of(&self, commands: &[u8], db: u16) -> Option<ShardId> {
+        let topology = self.topology();
+        let extent = Extent::of(self.gateway, commands, db, topology.colocation());
+        let slot =
+            extent.keys.slot().filter(|_| !extent.is_cross_slot() && !extent.needs_ownership);
+        topology.shard_of(slot?).map(|shard| shard.id)
+    }
+
+    fn may_reorder(&self) -> bool {
+        self.gateway.config.borrow().standalone_reorder_pipelines()
+    }
+
+    fn denial(&self, commands: &[u8]) -> Option<CommandError> {
+        let ClientView { gateway, session } = *self;
+        let first = split_reply(commands).filter(|_| !session.auth.is_unrestricted());
+        std::iter::successors(first, |(_, rest)| split_reply(rest)).find_map(|(command, _)| {
+            let spans = parse_spans(command);
+            let is_wrapped = Args::new(command, &spans).get(0) == PUBLISH_COMMAND;
+            let args = Args::new(command, &spans[usize::from(is_wrapped)..]);
+            match gateway.registry.find(&args) {
+                Some(entry) if session.auth.is_authenticated() => {
+                    gateway.acl.denial(session, entry, &args)
+                }
+                // The user was deleted, or the command was replaced by an internal one.
+                _ => Some(node_error::TRY_AGAIN),
+            }
+        })
+    }
+
+    fn settings(&self) -> wire::Settings {
+        let session = self.session;
+        let user = session.auth.user().expect("the connection has been set up");
+        let tracking = session.tracking.borrow().as_ref().map(|tracking| wire::Tracking {
+            mode: i32::from(match tracking.mode {
+                Mode::All => WireMode::All,
+                Mode::OptIn => WireMode::OptIn,
+                Mode::OptOut => WireMode::OptOut,
+                Mode::Broadcast => WireMode::Broadcast,
+            }),
+            noloop: tracking.noloop,
+            prefixes: tracking.prefixes.iter().cloned().map(Bytes::from).collect(),
+        });
+        wire::Settings {
+            address: session.endpoint.peer.to_string(),
+            name: session.labels.name.borrow().clone().into(),
+            user: user.name.clone().into(),
+            script_rules: user.script_rules().into(),
+            no_touch: session.options.no_touch.get(),
+            no_evict: session.options.no_evict.get(),
+            tracking,
+        }
+    }
+
+    fn is_output_full(&self) -> bool {
+        self.session.transport.unsealed_bytes() > OUTPUT_PAUSE_BYTES
+    }
+
+    fn reply_bytes_max(&self) -> usize {
+        self.gateway.clients.output_bytes_max() / 2
+    }
+}
+
+impl Gateway {
+    /// Sends the settings of a standalone client to its proxies.
+    pub(crate) fn forward_settings(&self, session: &Session) {
+        if let Some(client) = session.standalone().filter(|_| !session.is_closed()) {
+            let settings = ClientView { gateway: self, session }.settings();
+            client.borrow_mut().update_settings(&mut self.forwarder.borrow_mut(), &settings);
+        }
+    }
+
+    /// On one shard, counts a command or transaction that a second shard would make fail.
+    pub(crate) fn record_if_cross_slot(&self, commands: &[u8], db: u16) {
+        let topology = self.cluster.view.topology();
+        let extent = Extent::of(self, commands, db, topology.colocation());
+        if extent.is_cross_slot() && extent.split(self, commands).is_none() {
+            self.cross_slot.record(&extent.keys, db, extent.command_name());
+        }
+    }
+}
+
+/// The data that a command or transaction concerns.
+struct Extent<'a> {
+    keys: KeySet<'a>,
+    /// The slot to use if there are no keys. Without one, any shard will do.
+    default_slot: Option<Slot>,
+    /// A command concerns all keys of a colocated database.
+    needs_ownership: bool,
+    /// A command concerns the keys of all slots.
+    has_all_slots: bool,
+    /// The database that was used first.
+    db: Option<u16>,
+    /// Another database is used too, so no rule for a database would allow it.
+    has_several_databases: bool,
+    /// The last command, which is `EXEC` for a transaction.
+    last: Option<&'a CommandEntry>,
+}
+
+impl<'a> Extent<'a> {
+    fn of(
+        gateway: &'a Gateway,
+        mut commands: &'a [u8],
+        first_db: u16,
+        colocation: &'a Colocation,
+    ) -> Self {
+        let mut extent = Extent {
+            keys: KeySet::new(colocation),
+            default_slot: None,
+            needs_ownership: false,
+            has_all_slots: false,
+            db: None,
+            has_several_databases: false,
+            last: None,
+        };
+        let (registry, mut db) = (&gateway.registry, first_db);
+        while let Some((command, rest)) = split_reply(commands) {
+            commands = rest;
+            let spans = parse_spans(command);
+            let args = Args::new(command, &spans);
+            extent.last = registry.find(&args).or_else(|| registry.find_internal(&args));
+            let Some(entry) = extent.last else { continue };
+            let mut has_keys = false;
+            let mut add = |db, index: usize| {
+                has_keys = true;
+                extent.add_database(db);
+                extent
+                    .keys
+                    .add(db, &command[spans[index].start as usize..][..spans[index].len as usize]);
+            };
+            match entry.multi_role {
+                MultiRole::Select => db = parse_i64(&args[1]).map_or(db, |number| number as u16),
+                MultiRole::Exec => condition_keys(&args).for_each(|index| add(first_db, index)),
+                _ => for_each_key(entry, &args, |index| add(db, index)),
+            }
+            if !has_keys {
+                extent.add_keyless(entry, db, colocation);
+            }
+        }
+        extent
+    }
+
+    fn add_database(&mut self, db: u16) {
+        self.has_several_databases |= *self.db.get_or_insert(db) != db;
+    }
+
+    fn add_keyless(&mut self, entry: &CommandEntry, db: u16, colocation: &Colocation) {
+        let (spec, is_script) = (&entry.command.spec, runs_script(entry));
+        let concerns_database = spec.concerns_database();
+        self.has_several_databases |= spec.concerns_several_databases();
+        if is_script || concerns_database {
+            self.add_database(db);
+        }
+        if (is_script || concerns_database) && colocation.database_slot(db).is_some() {
+            self.keys.add(db, b"");
+            self.needs_ownership |= concerns_database;
+        } else if is_script {
+            // All gateways choose the same shard, so that `EVALSHA` finds the script of an `EVAL`.
+            self.default_slot = Slot::new(0);
+        } else {
+            self.has_all_slots |= concerns_database || spec.concerns_several_databases();
+        }
+    }
+
+    fn is_cross_slot(&self) -> bool {
+        self.has_all_slots || self.keys.is_cross_slot()
+    }
+
+    fn command_name(&self) -> &'static str {
+        self.last.map_or("", |entry| entry.command.spec.name)
+    }
+
+    /// Returns the split of a single command that concerns several shards, if it has one.
+    fn split(&self, gateway: &Gateway, command: &[u8]) -> Option<Split> {
+        let entry = self.last.filter(|entry| entry.multi_role != MultiRole::Exec)?;
+        if self.keys.slot().is_some() && !self.keys.is_cross_slot() {
+            return None;
+        }
+        let spans = parse_spans(command);
+        let args = Args::new(command, &spans);
+        if self.keys.is_cross_slot() {
+            Split::by_key(
+                entry.command.spec.name,
+                &args,
+                gateway.config.borrow().standalone_split_writes(),
+            )
+        } else {
+            Split::keyless(entry, &args, gateway.cluster.peers.next_seed())
+        }
+    }
+
+    /// Returns `None` if its slot has no owner.
+    fn shard(&self, gateway: &Gateway, topology: &Topology) -> Option<ShardId> {
+        match self.keys.slot().or(self.default_slot) {
+            Some(slot) => topology.shard_of(slot).map(|shard| shard.id),
+            None => Some(gateway.cluster.view.shard_id()),
+        }
+    }
+}
