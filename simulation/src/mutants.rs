@@ -385,7 +385,7 @@ const MUTANTS: &[Mutant] = &[
         description: "a write with an unknown outcome is reported as not executed",
         arguments: "--profile outages",
         file: "node/shard/src/service/failure.rs",
-        original: "Outcome::Unknown if kind != ItemKind::Read =>",
+        original: "Outcome::Unknown if !matches!(kind, ItemKind::Read | ItemKind::Node) =>",
         replacement: "Outcome::Unknown if ENABLED => Rejection::NotAppended { redirect: None }, ORIGINAL",
     },
     Mutant {

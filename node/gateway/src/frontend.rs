@@ -9,7 +9,7 @@ use quoris_engine::{Interests, ReadParams, Result};
 use quoris_resp::Protocol;
 use quoris_shard_api::{
     BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo, ForwardedRequest,
-    Frontend, ServiceOptions, ShardEvent, UnblockReason, Writers,
+    Frontend, ServiceOptions, ShardEvent, UnblockReason,
 };
 use tokio::time::Instant;
 
@@ -169,9 +169,9 @@ impl Frontend for Gateway {
     }
 
     #[inline]
-    fn invalidate_caches(&self, effects: &[Effect], writers: &Writers) {
+    fn invalidate_caches(&self, effects: &[Effect]) {
         if self.tracking.is_on() {
-            self.tracking.invalidate(effects, writers);
+            self.tracking.invalidate(effects);
         }
     }
 

@@ -9,7 +9,7 @@ use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::leader_message::Body;
 use quoris_resp::{Writer, split_reply};
 use quoris_shard_api::error::SCRIPT_ABORTED;
-use quoris_shard_api::{Call, Outcome, Rejection, ReplySink, Writers};
+use quoris_shard_api::{Call, ItemKind, Outcome, Rejection, ReplySink};
 use tokio::time::Instant;
 
 use crate::clients::{LARGE_OUTPUT_BYTES, OUTPUT_PAUSE_BYTES};
@@ -17,25 +17,19 @@ use crate::command_timer::CommandTimer;
 use crate::gateway::Gateway;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
+use crate::registry::{MultiRole, Pipelining};
 use crate::session::{Proxy, Session, apply_reply_mode};
-use crate::transactions::run_queued_node_command;
 
 /// The gateway's [`ReplySink`].
 pub struct Replies<'a> {
     gateway: &'a Rc<Gateway>,
     timer: CommandTimer<'a>,
-    /// Collected only while a client has tracking enabled.
-    writers: Writers,
 }
 
 impl<'a> Replies<'a> {
     #[inline]
     pub(crate) fn new(gateway: &'a Rc<Gateway>, now: Instant) -> Self {
-        Replies {
-            gateway,
-            timer: CommandTimer::new(&gateway.stats, &gateway.instruments, now),
-            writers: Writers::new(),
-        }
+        Replies { gateway, timer: CommandTimer::new(&gateway.stats, &gateway.instruments, now) }
     }
 
     #[inline]
@@ -54,27 +48,12 @@ impl ReplySink<Session> for Replies<'_> {
     }
 
     #[inline]
-    fn return_output(&mut self, session: &Session, output: Vec<u8>, effect_count: usize) {
+    fn return_output(&mut self, session: &Session, output: Vec<u8>) {
         let (capacity, is_large) = (output.capacity(), output.len() > LARGE_OUTPUT_BYTES);
         self.gateway.clients.restore_output(session, output);
         if is_large {
             self.gateway.clients.count_output(session, capacity);
         }
-        if self.gateway.tracking.is_on() {
-            self.writers.push((effect_count, session.id));
-        }
-    }
-
-    fn take_buffer(&mut self) -> Vec<u8> {
-        self.gateway.clients.take_buffer()
-    }
-
-    fn recycle_buffer(&mut self, buffer: Vec<u8>) {
-        self.gateway.clients.recycle_buffer(buffer);
-    }
-
-    fn send(&mut self, call: &Call<'_, Session>, reply: &[u8]) {
-        self.gateway.clients.reply(call.client, |writer| writer.raw(reply));
     }
 
     #[inline]
@@ -89,9 +68,9 @@ impl ReplySink<Session> for Replies<'_> {
     }
 
     #[inline]
-    fn begin_call(&mut self, effect_count: usize) {
+    fn begin_call(&mut self, session: &Session, effect_count: usize) {
         if self.gateway.tracking.is_on() {
-            self.gateway.tracking.begin_item(effect_count);
+            self.gateway.tracking.begin_item(session.id, effect_count);
         }
     }
 
@@ -107,14 +86,12 @@ impl ReplySink<Session> for Replies<'_> {
 
     fn run_node_command(&mut self, call: &Call<'_, Session>, output: &mut Vec<u8>) {
         let entry = self.gateway.registry.entry(call.command.command_index);
-        run_queued_node_command(self.gateway, call.client, entry, call.args, output);
-    }
-
-    fn run_node_command_early(&mut self, call: &Call<'_, Session>, output: &mut Vec<u8>) {
-        // A `SELECT` of this transaction has not reached the session yet.
+        // The session may lack an earlier `SELECT` of the transaction, or have a later one.
         let db = call.client.options.db.replace(call.db);
-        self.run_node_command(call, output);
-        call.client.options.db.set(db);
+        self.gateway.run_at_delivery(call.client, entry, call.args, output);
+        if entry.multi_role != MultiRole::Select {
+            call.client.options.db.set(db);
+        }
     }
 
     #[inline(always)]
@@ -145,6 +122,9 @@ impl ReplySink<Session> for Replies<'_> {
         if let Some(proxy) = session.proxy() {
             return reject_forwarded(proxy, rejection, output);
         }
+        if gateway.registry.entry(call.command.command_index).pipelining == Pipelining::AtDelivery {
+            return self.run_node_command(call, output);
+        }
         let error = match rejection {
             Rejection::Stopped(error) => error,
             Rejection::Unknown => node_error::OUTCOME_UNKNOWN,
@@ -166,33 +146,32 @@ impl ReplySink<Session> for Replies<'_> {
     #[inline]
     fn end_call(&mut self, call: &Call<'_, Session>, reply_bytes: usize) {
         self.gateway.instruments.record_reply_size(reply_bytes, &ExecutedCommand::of(call, None));
+        if let ItemKind::Exec(_) = call.kind {
+            call.client.in_exec.set(true);
+        }
     }
 
-    fn begin_transaction(&mut self, session: &Session) {
-        session.in_exec.set(true);
-    }
-
-    fn end_transaction(&mut self, exec: &Call<'_, Session>) {
-        exec.client.leave_exec();
-        self.gateway.instruments.monitor_exec(exec.client, exec.command, exec.args);
-    }
-
-    #[inline]
-    fn end_reply(&mut self, session: &Session, output: &mut Vec<u8>, reply_start: usize) {
-        if output.len() != reply_start {
-            apply_reply_mode(session, output, reply_start);
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "the caller has already checked for `EXEC`")]
+    fn end_reply(&mut self, call: &Call<'_, Session>, output: &mut Vec<u8>, reply_start: usize) {
+        if matches!(call.kind, ItemKind::Exec(_)) && call.client.in_exec.get() {
+            call.client.leave_exec();
+            self.gateway.instruments.monitor_exec(call.client, call.command, call.args);
+        }
+        // `CLIENT REPLY SKIP` is complete without a reply.
+        if output.len() != reply_start || call.kind == ItemKind::Node {
+            apply_reply_mode(call.client, output, reply_start);
         }
     }
 
     #[inline]
-    fn finish(mut self, batch: Option<(usize, Instant)>) -> Writers {
+    fn finish(mut self, batch: Option<(usize, Instant)>) {
         self.timer.flush();
         if let Some((call_count, received_at)) = batch {
             let latency = self.timer.last_read_at().saturating_duration_since(received_at);
             self.gateway.stats.record_commit(call_count as u64, latency);
         }
         self.gateway.tracking.end_items();
-        self.writers
     }
 }
 

@@ -29,6 +29,64 @@ fn pipelined_writes_share_one_log_entry() {
 }
 
 #[test]
+fn ordinary_commands_between_writes_need_no_further_entry() {
+    const LIBRARY: &str = r##"FUNCTION LOAD "#!lua name=l\nredis.register_function{function_name='f', callback=function() return 7 end, flags={'no-writes'}}""##;
+    let table = [
+        ("PING\r\nECHO e", "+PONG\r\n$1\r\ne\r\n"),
+        ("SELECT 1\r\nEXISTS a\r\nSELECT 0\r\nEXISTS a", "+OK\r\n:0\r\n+OK\r\n:1\r\n"),
+        ("SELECT 99\r\nEXISTS a", "-ERR DB index is out of range\r\n:1\r\n"),
+        ("PUBLISH c m\r\nSPUBLISH c m", ":0\r\n:0\r\n"),
+        ("UNWATCH\r\nREADWRITE", "+OK\r\n+OK\r\n"),
+        ("CLIENT SETNAME n\r\nCLIENT GETNAME", "+OK\r\n$1\r\nn\r\n"),
+        ("CLIENT REPLY SKIP\r\nTIME\r\nPING", "+PONG\r\n"),
+        ("CLIENT REPLY OFF\r\nNOSUCH\r\nSELECT 0\r\nCLIENT REPLY ON", "+OK\r\n"),
+        ("GET", "-ERR wrong number of arguments for 'get' command\r\n"),
+        ("DEL a", "-NOPERM User default has no permissions to run the 'del' command\r\n"),
+        ("MULTI\r\nPUBLISH c m\r\nEXEC", "+OK\r\n+QUEUED\r\n*1\r\n:0\r\n"),
+        ("EVAL_RO \"return redis.call('GET', 'a')\" 0\r\nFCALL f 0", "$1\r\n1\r\n:7\r\n"),
+    ];
+    with_node(&[], async |server| {
+        let mut client = Client::connect(&server).await;
+        client.assert_reply(LIBRARY, "$1\r\nl\r\n").await;
+        client.assert_reply("ACL SETUSER default -del", "+OK\r\n").await;
+        // A batch with a script is executed before its proposal.
+        for last in ["SET a 2", "EVAL \"return redis.call('SET', 'a', 2)\" 0"] {
+            for (commands, replies) in table {
+                let before = server.shard.stats().entries_proposed.get();
+                client.send(format!("SET a 1\r\n{commands}\r\n{last}\r\n").as_bytes()).await;
+                client.expect(&format!("+OK\r\n{replies}+OK\r\n")).await;
+                assert_eq!(server.shard.stats().entries_proposed.get() - before, 1, "{commands}");
+            }
+        }
+    });
+}
+
+#[test]
+fn pipelined_message_keeps_its_place_among_notifications_and_invalidations() {
+    let message = |channel: &str, payload: &str| {
+        let (channel_bytes, bytes) = (channel.len(), payload.len());
+        format!(">3\r\n$7\r\nmessage\r\n${channel_bytes}\r\n{channel}\r\n${bytes}\r\n{payload}\r\n")
+    };
+    with_node(&["--notify-keyspace-events", "KA"], async |server| {
+        let (mut writer, mut reader) =
+            (Client::connect(&server).await, Client::connect(&server).await);
+        reader
+            .send(b"HELLO 3\r\nCLIENT TRACKING ON\r\nSUBSCRIBE c __keyspace@0__:a\r\nPING\r\n")
+            .await;
+        while reader.read_line().await != "+PONG" {}
+        for first in ["SET a 1", "EVAL \"return redis.call('SET', 'a', 1)\" 0"] {
+            reader.assert_reply("EXISTS a", ":0\r\n").await;
+            writer.send(format!("{first}\r\nPUBLISH c m\r\nDEL a\r\n").as_bytes()).await;
+            writer.expect("+OK\r\n:1\r\n:1\r\n").await;
+            reader.expect(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\na\r\n").await;
+            reader.expect(&message("__keyspace@0__:a", "set")).await;
+            reader.expect(&message("c", "m")).await;
+            reader.expect(&message("__keyspace@0__:a", "del")).await;
+        }
+    });
+}
+
+#[test]
 fn request_can_arrive_byte_by_byte() {
     with_node(&[], async |server| {
         let mut client = Client::connect(&server).await;

@@ -172,9 +172,10 @@ fn pipeline_continues_after_killed_script() {
         let pipeline =
             [&b"SET a 1\r\n"[..], INFINITE_LOOP, b"CLIENT REPLY SKIP\r\nPING\r\nGET a\r\n"];
         let mut client = start_script(&server, &pipeline.concat()).await;
-        client.expect("+OK\r\n").await;
         let mut killer = Client::connect(&server).await;
         killer.assert_reply("SCRIPT KILL", "+OK\r\n").await;
+        // The write shares its commit with the script.
+        client.expect("+OK\r\n").await;
         client.expect(KILLED).await;
         client.expect("$1\r\n1\r\n").await;
     });

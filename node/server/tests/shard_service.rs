@@ -26,7 +26,7 @@ use quoris_shard::{
 use quoris_shard_api::{
     Admission, BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo,
     ForwardedRequest, Frontend, ItemKind, KeyCheck, Outcome, Rejection, ReplySink, Request,
-    ServiceOptions, ShardEvent, ShardService, Transaction, UnblockReason, Writers, parse_spans,
+    ServiceOptions, ShardEvent, ShardService, Transaction, UnblockReason, parse_spans,
 };
 use quoris_types::Term;
 use tokio::task::{JoinSet, yield_now};
@@ -133,7 +133,7 @@ impl Frontend for TestNode {
 
     fn on_event(&self, _: ShardEvent) {}
     fn replicate(&self, _: &[u8]) {}
-    fn invalidate_caches(&self, _: &[Effect], _: &Writers) {}
+    fn invalidate_caches(&self, _: &[Effect]) {}
     fn begin_script(self: &Rc<Self>, _: &Call<'_, TestClient>, _: bool) {}
     fn on_script_committed(&self, _: &Call<'_, TestClient>, (): (), _: &[Vec<u8>]) {}
 
@@ -198,16 +198,8 @@ impl ReplySink<TestClient> for TestSink {
         client.output.take()
     }
 
-    fn return_output(&mut self, client: &TestClient, output: Vec<u8>, _: usize) {
+    fn return_output(&mut self, client: &TestClient, output: Vec<u8>) {
         client.output.replace(output);
-    }
-
-    fn take_buffer(&mut self) -> Vec<u8> {
-        Vec::new()
-    }
-
-    fn send(&mut self, call: &Call<'_, TestClient>, reply: &[u8]) {
-        call.client.output.borrow_mut().extend_from_slice(reply);
     }
 
     fn stop_timer(&mut self, _: &Call<'_, TestClient>) -> Option<Duration> {
@@ -218,22 +210,16 @@ impl ReplySink<TestClient> for TestSink {
         output.extend_from_slice(format!("{rejection:?}").as_bytes());
     }
 
-    fn finish(self, _: Option<(usize, Instant)>) -> Writers {
-        Writers::new()
-    }
+    fn finish(self, _: Option<(usize, Instant)>) {}
 
-    fn recycle_buffer(&mut self, _: Vec<u8>) {}
     fn limit_output(&mut self, _: &TestClient, _: &mut Vec<u8>) {}
     fn on_truncated_write(&mut self, _: &TestClient, _: usize) {}
-    fn begin_call(&mut self, _: usize) {}
+    fn begin_call(&mut self, _: &TestClient, _: usize) {}
     fn start_timer(&mut self, _: &Call<'_, TestClient>) {}
     fn run_node_command(&mut self, _: &Call<'_, TestClient>, _: &mut Vec<u8>) {}
-    fn run_node_command_early(&mut self, _: &Call<'_, TestClient>, _: &mut Vec<u8>) {}
     fn on_outcome(&mut self, _: &Call<'_, TestClient>, _: Outcome<'_>) {}
     fn end_call(&mut self, _: &Call<'_, TestClient>, _: usize) {}
-    fn begin_transaction(&mut self, _: &TestClient) {}
-    fn end_transaction(&mut self, _: &Call<'_, TestClient>) {}
-    fn end_reply(&mut self, _: &TestClient, _: &mut Vec<u8>, _: usize) {}
+    fn end_reply(&mut self, _: &Call<'_, TestClient>, _: &mut Vec<u8>, _: usize) {}
 }
 
 /// A shard of one replica that leads it.
@@ -359,7 +345,11 @@ impl TestShard {
     fn submit(&self, client: &Rc<TestClient>, words: &[&str]) {
         self.with_request(words, |request| {
             let is_write = self.registry.entry(request.command_index).command.is_write();
-            self.service.submit(client, request, is_write);
+            self.service.submit(
+                client,
+                request,
+                if is_write { ItemKind::Write } else { ItemKind::Read },
+            );
         });
     }
 

@@ -15,10 +15,6 @@ use crate::{CommandInfo, ForwardedRequest, ItemKind};
 /// Identifies a client of a frontend. It is never reused.
 pub type ClientId = u64;
 
-/// Pairs of an effect count and a client: that client caused the effects of an entry up to that
-/// count, starting at the count of the preceding pair.
-pub type Writers = Vec<(usize, ClientId)>;
-
 /// When the first command of a batch was received, and when the batch was proposed.
 pub type BatchTimes = (Instant, Instant);
 
@@ -196,8 +192,8 @@ pub trait Frontend: 'static {
     /// Receives an entry's part of the stream for Redis replicas. Called for every entry.
     fn replicate(&self, stream_bytes: &[u8]);
 
-    /// Receives the effects of an entry, or none for a batch that needed no entry.
-    fn invalidate_caches(&self, effects: &[Effect], writers: &Writers);
+    /// Receives the next effects of an entry, or none for a batch that needed no entry.
+    fn invalidate_caches(&self, effects: &[Effect]);
 
     /// Publishes an [`Effect::Notify`] or [`Effect::Publish`], and ignores other effects. Every
     /// replica applies the entry; `is_proposer` is set on the one that proposed it.
@@ -238,16 +234,8 @@ pub trait ReplySink<C> {
     /// Returns the buffer to which the client's replies are appended.
     fn take_output(&mut self, client: &C) -> Vec<u8>;
 
-    /// Returns that buffer. The entry has had `effect_count` effects so far.
-    fn return_output(&mut self, client: &C, output: Vec<u8>, effect_count: usize);
-
-    /// Returns an empty buffer for replies that are held back.
-    fn take_buffer(&mut self) -> Vec<u8>;
-
-    fn recycle_buffer(&mut self, buffer: Vec<u8>);
-
-    /// Sends a reply outside a batch.
-    fn send(&mut self, call: &Call<'_, C>, reply: &[u8]);
+    /// Returns that buffer. Messages that the client has received meanwhile are placed behind it.
+    fn return_output(&mut self, client: &C, output: Vec<u8>);
 
     /// Closes the client and clears `output` if that has become too large.
     fn limit_output(&mut self, client: &C, output: &mut Vec<u8>);
@@ -256,39 +244,31 @@ pub trait ReplySink<C> {
     /// output. The write has taken effect, so an error would mislead it.
     fn on_truncated_write(&mut self, client: &C, buffered_bytes: usize);
 
-    /// Called before each command, after the entry has had `effect_count` effects.
-    fn begin_call(&mut self, effect_count: usize);
+    /// Called before each command, with the number of earlier effects that
+    /// [`Frontend::invalidate_caches`] has yet to receive.
+    fn begin_call(&mut self, client: &C, effect_count: usize);
 
     fn start_timer(&mut self, call: &Call<'_, C>);
 
     /// Returns the time since [`ReplySink::start_timer`], if the command is timed individually.
     fn stop_timer(&mut self, call: &Call<'_, C>) -> Option<Duration>;
 
-    /// Runs a node command of a transaction and appends its reply.
+    /// Runs a node command and appends its reply.
     fn run_node_command(&mut self, call: &Call<'_, C>, output: &mut Vec<u8>);
-
-    /// Like [`ReplySink::run_node_command`], ahead of the earlier node commands of its transaction.
-    fn run_node_command_early(&mut self, call: &Call<'_, C>, output: &mut Vec<u8>);
 
     fn on_outcome(&mut self, call: &Call<'_, C>, outcome: Outcome<'_>);
 
-    /// Appends the error reply for a command that has no result.
+    /// Appends the reply to a command or transaction of a batch that has failed.
     fn reject(&mut self, call: &Call<'_, C>, rejection: Rejection, output: &mut Vec<u8>);
 
-    /// Called after each command, with the size of its reply.
+    /// Called after each command, with the size of its reply. `EXEC` precedes its commands.
     fn end_call(&mut self, call: &Call<'_, C>, reply_bytes: usize);
-
-    /// Called before the first command of a transaction.
-    fn begin_transaction(&mut self, client: &C);
-
-    /// Called after the last command of a transaction, with its `EXEC`.
-    fn end_transaction(&mut self, exec: &Call<'_, C>);
 
     /// Called when the top-level reply that starts at `reply_start` is complete. May remove it.
     /// It is empty if the command has blocked.
-    fn end_reply(&mut self, client: &C, output: &mut Vec<u8>, reply_start: usize);
+    fn end_reply(&mut self, call: &Call<'_, C>, output: &mut Vec<u8>, reply_start: usize);
 
     /// Ends the sequence. For a batch that has been answered, `batch` is its number of commands and
     /// the time when it received the first.
-    fn finish(self, batch: Option<(usize, Instant)>) -> Writers;
+    fn finish(self, batch: Option<(usize, Instant)>);
 }

@@ -34,7 +34,7 @@ mod transaction;
 pub use self::command::{CommandInfo, Keys, ReadOnlyVariant};
 pub use self::frontend::{
     BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, Frontend, Outcome, Rejection,
-    ReplySink, ServiceOptions, ShardEvent, UnblockReason, Writers,
+    ReplySink, ServiceOptions, ShardEvent, UnblockReason,
 };
 pub use self::request::{ForwardedRequest, ItemKind, Request, is_null_reply, parse_spans};
 pub use self::service::{

@@ -18,7 +18,7 @@ pub enum ItemKind {
     Read,
     /// An attempt to serve a blocked client with a read.
     BlockedRead,
-    /// A node command inside a transaction.
+    /// A node command inside a transaction, or behind a write of its connection.
     Node,
     /// A precomputed reply that must be sent after the preceding ones.
     ReadyReply,

@@ -18,7 +18,9 @@ use quoris_types::{LogIndex, Term};
 use tokio::time::Instant;
 
 use crate::UnblockReason;
-use crate::{Call, ClientId, CommandInfo, Condition, ReadOnlyVariant, Request, Transaction};
+use crate::{
+    Call, ClientId, CommandInfo, Condition, ItemKind, ReadOnlyVariant, Request, Transaction,
+};
 
 /// A shard as its frontend sees it. `C` is the frontend's [`Client`](crate::Client).
 pub trait ShardService<C>:
@@ -207,8 +209,9 @@ pub trait Writes<C> {
     /// Like [`Writes::admit`], for a whole transaction.
     fn admit_transaction(&self, transaction: &Transaction, is_overdue: bool) -> Admission;
 
-    /// Adds a write to the open batch, or a read that follows a write of the same client.
-    fn submit(&self, client: &Rc<C>, request: &Request<'_>, is_write: bool);
+    /// Adds a write to the open batch, or a read or node command that follows a write of the same
+    /// client.
+    fn submit(&self, client: &Rc<C>, request: &Request<'_>, kind: ItemKind);
 
     /// Adds a transaction to the open batch. `exec` is its `EXEC`. A command for which
     /// `rejection_for` returns an error is replaced by that error reply.

@@ -404,7 +404,7 @@ pub struct SuspendedEntry {
 }
 
 impl SuspendedEntry {
-    pub(crate) fn effects(&self) -> &Effects {
+    pub fn effects(&self) -> &Effects {
         &self.effects
     }
 

@@ -126,8 +126,8 @@ impl Runner<'_> {
             let rejection = session.check_options(entry, args).err();
             return rejection.map(|error| self.reject(entry, &error, output));
         };
-        if self.has_joined_batch && !is_in_multi {
-            // Wait for the batch, so that the denial is sent in order and logged only once.
+        if self.postpones_error(&denial.error) {
+            // The denial must be logged only once.
             return Some(StepResult::ParkAndRetry(ConnectionState::Batch));
         }
         let context = if is_in_multi { Context::Multi } else { Context::TopLevel };

@@ -13,6 +13,9 @@ use crate::session::ConnectionState;
 /// The pause between two attempts of a read whose reply did not fit. Each builds most of the reply.
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The assumed size of the reply to a read-only script, which cannot be estimated.
+const SCRIPT_REPLY_BYTES: usize = 16 << 10;
+
 impl Runner<'_> {
     /// Decides whether a write may join the batch. `admit` asks the shard; its argument tells
     /// whether the write has waited too long. A write can pass through this check more than once,
@@ -88,7 +91,12 @@ impl Runner<'_> {
         args: &Args<'_>,
     ) -> Option<ConnectionState> {
         if self.has_joined_batch {
-            return (!self.admit_batched_read(entry, args)).then_some(ConnectionState::Batch);
+            let fits = if entry.uses_interpreter {
+                self.reserve_batched_output(SCRIPT_REPLY_BYTES)
+            } else {
+                self.admit_batched_read(entry, args)
+            };
+            return (!fits).then_some(ConnectionState::Batch);
         }
         let retry_at = &self.session.waits.read_retry_at;
         retry_at.update(|retry_at| retry_at.filter(|at| *at > self.now));
@@ -104,5 +112,14 @@ impl Runner<'_> {
         let reserved = self.gateway.service.reserve_reply(entry, args, db, bytes_max);
         self.batched_reply_bytes += reserved.unwrap_or(0);
         reserved.is_some()
+    }
+
+    /// Like [`Runner::admit_batched_read`], for a command that produces `bytes` of output.
+    pub(super) fn reserve_batched_output(&mut self, bytes: usize) -> bool {
+        let fits = bytes <= OUTPUT_PAUSE_BYTES - self.batched_reply_bytes;
+        if fits {
+            self.batched_reply_bytes += bytes;
+        }
+        fits
     }
 }

@@ -8,7 +8,7 @@
 //! reads            run immediately while this node holds the leader lease
 //! writes           join the open batch; the connection is parked until it is applied
 //! pipelined reads  that follow a write join the batch too, but are not logged
-//! node commands    run immediately, or after the batch if they follow a write
+//! node commands    run immediately, or behind a write in its batch or after it
 //! ```
 //!
 //! The open batch holds the commands that will become the next log entry. A parked connection runs
@@ -22,6 +22,7 @@ mod admission;
 mod direct;
 mod expiry;
 mod forward;
+mod pipelining;
 mod route;
 mod run;
 mod script;

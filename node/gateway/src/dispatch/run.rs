@@ -17,6 +17,7 @@ use quoris_shard_api::{
 };
 use tokio::time::Instant;
 
+use super::transaction::stays_read_only;
 use crate::chunk::ParsedCommand;
 use crate::command_timer::CommandTimer;
 use crate::gateway::Gateway;
@@ -173,9 +174,7 @@ impl<'a> Runner<'a> {
         if self.gateway.parked.is_paused(writes, entry.pauses_as_write && variant.is_none()) {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
-        if self.has_joined_batch
-            && (variant.is_some() || entry.is_leader_only_read && self.session.proxy().is_some())
-        {
+        if self.has_joined_batch && self.waits_for_batch(entry, variant) {
             // The command needs no entry, so it runs after the batch. This ends a forwarded request.
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
@@ -204,17 +203,26 @@ impl<'a> Runner<'a> {
         }
         self.command_count += 1;
         self.last_command = Some(command_index);
-        if variant.is_some() {
-            return self.run_script(entry, args, output);
+        match variant {
+            Some(it) if self.has_joined_batch => {
+                self.submit(&request(), !stays_read_only(entry, it))
+            }
+            Some(_) => return self.run_script(entry, args, output),
+            None if writes || self.has_joined_batch => self.submit(&request(), writes),
+            None => return self.execute_read(entry, args, output),
         }
-        if !writes && !self.has_joined_batch {
-            return self.execute_read(entry, args, output);
-        }
-        self.submit(&request(), writes);
         if entry.may_block(&args) {
             return StepResult::ParkAfter(ConnectionState::FirstAttempt);
         }
         StepResult::Next
+    }
+
+    /// Whether a read cannot follow the connection's writes into their batch.
+    fn waits_for_batch(&self, entry: &CommandEntry, variant: Option<ReadOnlyVariant>) -> bool {
+        match variant {
+            Some(it) => it.reason != ReadOnlyReason::Declared || self.session.proxy().is_some(),
+            None => entry.is_leader_only_read && self.session.proxy().is_some(),
+        }
     }
 
     /// Ends the connection at a blocking write that could remove an element that was pushed after
@@ -237,7 +245,8 @@ impl<'a> Runner<'a> {
     /// Adds a command to the open batch.
     #[inline]
     pub(super) fn submit(&mut self, request: &Request<'_>, writes: bool) {
-        self.gateway.service.submit(self.session, request, writes);
+        let kind = if writes { ItemKind::Write } else { ItemKind::Read };
+        self.gateway.service.submit(self.session, request, kind);
         self.has_joined_batch = true;
     }
 
@@ -432,14 +441,8 @@ impl<'a> Runner<'a> {
             self.session.transaction.replace(Some(Box::default()));
             return StepResult::Next;
         }
-        if self.has_joined_batch {
-            return match entry.multi_role {
-                // `MONITOR` must show commands in order, so do not run ahead of the batch.
-                MultiRole::SessionOnly if !self.gateway.instruments.is_monitored() => {
-                    self.run_session_command(entry, args)
-                }
-                _ => StepResult::ParkAndRetry(ConnectionState::Batch),
-            };
+        if self.has_joined_batch && !self.may_follow_batch(entry, &args) {
+            return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         let deletes_keys = entry.deletes_keys();
         let decision = match entry.multi_role {
@@ -459,6 +462,9 @@ impl<'a> Runner<'a> {
         }
         if self.gateway.parked.is_paused(deletes_keys, entry.pauses_as_write) {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
+        }
+        if self.has_joined_batch {
+            return self.follow_batch(entry, args, output);
         }
         self.command_count += 1;
         self.last_command = Some(entry.command_index);
@@ -516,7 +522,8 @@ impl<'a> Runner<'a> {
                     }),
                     None => self.write_internal(&command),
                 }
-                StepResult::Next
+                // The checks of later commands may depend on it.
+                StepResult::ParkAfter(ConnectionState::Batch)
             }
             Err(error) => {
                 output.truncate(reply_start);
@@ -558,7 +565,7 @@ impl<'a> Runner<'a> {
         if self.session.is_in_multi() || entry.multi_role == MultiRole::Exec {
             return self.reject_in_multi(Some(entry), error, output);
         }
-        if self.has_joined_batch {
+        if self.postpones_error(error) {
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         self.gateway.stats.record_rejected(entry.command_index);
@@ -578,7 +585,8 @@ impl<'a> Runner<'a> {
         if self.session.is_in_multi() {
             return self.reject_unknown_in_multi(args, output);
         }
-        if self.has_joined_batch {
+        let (error, command_index) = self.gateway.registry.lookup_error(args);
+        if self.postpones_error(&error) || self.has_joined_batch && is_http(&args[0]) {
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         if is_http(&args[0]) {
@@ -588,7 +596,6 @@ impl<'a> Runner<'a> {
             }
             return StepResult::Close;
         }
-        let (error, command_index) = self.gateway.registry.lookup_error(args);
         if let Some(entry) =
             command_index.map(|command_index| self.gateway.registry.entry(command_index))
         {
@@ -599,10 +606,8 @@ impl<'a> Runner<'a> {
     }
 
     pub(super) fn write_error(&mut self, error: &CommandError, output: &mut Vec<u8>) {
-        let reply_start = output.len();
-        Writer::new(output, self.session.options.protocol.get()).error(error.as_str());
         self.gateway.stats.count_error(error);
-        apply_reply_mode(self.session, output, reply_start);
+        self.reply_in_order(output, |reply| reply.error(error.as_str()));
     }
 }
 

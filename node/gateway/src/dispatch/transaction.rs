@@ -21,13 +21,11 @@ use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::session::{ConnectionState, apply_reply_mode};
-use crate::transactions::{
-    SETTING_COMMAND, as_replicated_write, parse_conditions, run_queued_node_command,
-};
+use crate::transactions::{SETTING_COMMAND, as_replicated_write, parse_conditions};
 
 /// Whether a command that is read-only when queued is still read-only at `EXEC`. A function may be
 /// replaced by one that writes in the meantime.
-fn stays_read_only(entry: &CommandEntry, variant: ReadOnlyVariant) -> bool {
+pub(super) fn stays_read_only(entry: &CommandEntry, variant: ReadOnlyVariant) -> bool {
     match variant.reason {
         ReadOnlyReason::Declared => entry.command.spec.name != "fcall",
         ReadOnlyReason::NotLeader => true,
@@ -333,8 +331,7 @@ impl Runner<'_> {
             // between.
             service.propose_at(now_ms);
         }
-        // Later commands must see the effect of node commands such as `SELECT`.
-        if ends_batch || transaction.has_node_command() {
+        if ends_batch || self.is_barrier(&transaction) {
             StepResult::ParkAfter(ConnectionState::Batch)
         } else {
             StepResult::Next
@@ -457,7 +454,7 @@ impl Runner<'_> {
                 self.execute_queued_read(request.db, entry, request.args, output);
             } else {
                 self.timer.before_command(entry);
-                run_queued_node_command(self.gateway, self.session, entry, request.args, output);
+                self.gateway.run_at_delivery(self.session, entry, request.args, output);
                 self.timer.after_command(entry);
             }
             if output.len() > OUTPUT_PAUSE_BYTES {
@@ -487,39 +484,5 @@ impl Runner<'_> {
         self.last_command = Some(entry.command_index);
         self.timer.before_command(entry);
         self.timer.after_command(entry);
-    }
-
-    /// Runs a session-only command that follows a pipelined write. Its reply is sent in order with
-    /// the batch's.
-    pub(super) fn run_session_command(
-        &mut self,
-        entry: &CommandEntry,
-        args: Args<'_>,
-    ) -> StepResult {
-        if self.is_batch_full() {
-            return StepResult::ParkAndRetry(ConnectionState::Batch);
-        }
-        self.count_call(entry);
-        let mut encoded = Vec::new();
-        let mut reply = Writer::new(&mut encoded, self.session.options.protocol.get());
-        if let Err(error) = self.gateway.run_node_command(entry, self.session, args, &mut reply) {
-            reply.error(error.as_str());
-            self.gateway.stats.record_failed(entry.command_index);
-            self.gateway.stats.count_error(&error);
-        }
-        self.submit_reply(&encoded);
-        StepResult::Next
-    }
-
-    /// Writes a reply, or queues it in the open batch if it follows a pipelined write.
-    fn reply_in_order(&self, output: &mut Vec<u8>, write: impl FnOnce(&mut Writer<'_>)) {
-        let reply_start = output.len();
-        write(&mut Writer::new(output, self.session.options.protocol.get()));
-        if self.has_joined_batch {
-            self.submit_reply(&output[reply_start..]);
-            output.truncate(reply_start);
-        } else {
-            apply_reply_mode(self.session, output, reply_start);
-        }
     }
 }

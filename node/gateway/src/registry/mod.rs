@@ -48,6 +48,33 @@ impl MultiRole {
     }
 }
 
+/// When a node command runs if it follows a write of its connection that has not been answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pipelining {
+    /// After that write. The commands behind it then need another commit.
+    Barrier,
+    /// At once, because the dispatch of later commands depends on it. Only its reply waits.
+    AtDispatch,
+    /// When its reply is due, even if the write has failed.
+    AtDelivery,
+    /// When its reply is due, and only if the write has committed, because other clients see it.
+    AfterCommit,
+}
+
+impl Pipelining {
+    fn for_command(command: &Command, container: Option<&str>) -> Pipelining {
+        match (container, command.spec.name) {
+            (None, "multi" | "discard" | "select" | "unwatch" | "readonly" | "readwrite") => {
+                Pipelining::AtDispatch
+            }
+            (None, "ping" | "echo" | "time" | "asking")
+            | (Some("client"), "setname" | "getname" | "id" | "reply") => Pipelining::AtDelivery,
+            (None, "publish" | "spublish") => Pipelining::AfterCommit,
+            _ => Pipelining::Barrier,
+        }
+    }
+}
+
 /// The access type of a command that is eligible for the fast path: it is not a script, may be
 /// logged, never blocks, and exists in every engine version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +105,7 @@ pub struct CommandEntry {
     /// The minimum engine version of the shard; 0 for any.
     min_engine_version: u32,
     pub(crate) multi_role: MultiRole,
+    pub(crate) pipelining: Pipelining,
     pub(crate) direct_access: Option<DirectAccess>,
     /// The node runs it, through [`NodeCommands`](crate::NodeCommands). An engine write with a
     /// handler uses it only if the write is cluster-wide.
@@ -89,6 +117,11 @@ impl CommandEntry {
     #[inline]
     pub(crate) fn awaits_upgrade(&self, engine_version: impl FnOnce() -> u32) -> bool {
         self.min_engine_version > 0 && engine_version() < self.min_engine_version
+    }
+
+    /// Whether it is a node command on which the dispatch of later commands does not depend.
+    pub(crate) fn runs_at_delivery(&self) -> bool {
+        matches!(self.pipelining, Pipelining::AtDelivery | Pipelining::AfterCommit)
     }
 
     /// Whether a logged command is also a write in Redis, unlike `SCRIPT LOAD` and `CONFIG SET`.
@@ -144,6 +177,7 @@ impl Registry {
                 pauses_as_write: is_paused_as_write(&info),
                 min_engine_version: command.spec.min_engine_version,
                 multi_role: MultiRole::for_command(command, container),
+                pipelining: Pipelining::for_command(command, container),
                 direct_access: DirectAccess::for_command(&info).filter(|_| !has_handler),
                 has_handler,
                 info,

@@ -14,7 +14,6 @@ use crate::node_error;
 use crate::session::{
     Kind, Part, Session, Standalone, Status, Unit, UnitKind, Watch, apply_reply_mode,
 };
-use crate::transactions::run_queued_node_command;
 
 /// Handles the response to a client's request.
 pub(super) fn on_response(gateway: &Rc<Gateway>, session: &Rc<Session>, response: &wire::Response) {
@@ -189,6 +188,7 @@ fn complete_transaction(
     }
     let mut elements = &reply[header_end..];
     Writer::new(output, session.options.protocol.get()).array(parts.len());
+    session.in_exec.set(true);
     for ((_, request), part) in queued.requests().zip(parts) {
         let entry = gateway.registry.entry(request.command_index);
         let mut element = &[][..];
@@ -204,7 +204,7 @@ fn complete_transaction(
             }
             Part::Leader | Part::Publish => writer.raw(element),
             Part::Error(error) => writer.error(error.as_str()),
-            Part::Gateway => run_queued_node_command(gateway, session, entry, request.args, output),
+            Part::Gateway => gateway.run_at_delivery(session, entry, request.args, output),
         }
     }
     session.leave_exec();

@@ -30,7 +30,7 @@ use bytes::Bytes;
 use quoris_config::Config;
 use quoris_engine::effects::Effect;
 use quoris_engine::{KeyState, Run};
-use quoris_shard_api::{ShardService, Writers};
+use quoris_shard_api::ShardService;
 
 use self::prefixes::Prefixes;
 use self::send::Invalidation;
@@ -47,12 +47,14 @@ pub struct Tracking {
     client_count: Cell<usize>,
     table: RefCell<Table>,
     prefixes: RefCell<Prefixes>,
-    /// While an entry is applied: the number of effects that it had produced before the current
-    /// item.
+    /// While an entry is applied: the number of effects that precede the current item and that
+    /// [`Tracking::invalidate`] has yet to receive.
     effect_position: Cell<Option<usize>>,
     /// Reads made while the entry is applied, as effect position, key and client ID. Earlier
     /// effects of the entry must not invalidate them.
     entry_reads: RefCell<VecDeque<(usize, Vec<u8>, u64)>>,
+    /// The clients of the items, each with the position of its first effect.
+    entry_writers: RefCell<Vec<(usize, u64)>>,
 }
 
 impl Tracking {
@@ -70,13 +72,18 @@ impl Tracking {
             prefixes: RefCell::default(),
             effect_position: Cell::default(),
             entry_reads: RefCell::default(),
+            entry_writers: RefCell::default(),
         }
     }
 
-    /// Marks the start of an item, after the entry has produced `effect_count` effects. Its reads
-    /// already see those changes.
-    pub(crate) fn begin_item(&self, effect_count: usize) {
-        self.effect_position.set(Some(effect_count));
+    /// Marks the start of an item of `client`. Its reads already see the effects before `position`.
+    #[cold]
+    pub(crate) fn begin_item(&self, client: u64, position: usize) {
+        self.effect_position.set(Some(position));
+        let mut writers = self.entry_writers.borrow_mut();
+        if writers.last().is_none_or(|(_, last)| *last != client) {
+            writers.push((position, client));
+        }
     }
 
     /// Marks the end of the entry's items.
@@ -145,6 +152,7 @@ impl Tracking {
         if !self.is_on() {
             self.table.take();
             self.entry_reads.take();
+            self.entry_writers.take();
         }
     }
 
@@ -225,15 +233,17 @@ impl Tracking {
         });
     }
 
-    /// Sends the invalidations for an entry's effects.
-    pub(crate) fn invalidate(&self, effects: &[Effect], writers: &Writers) {
-        let mut writers = writers.iter().peekable();
+    /// Sends the invalidations for the next effects of an entry.
+    pub(crate) fn invalidate(&self, effects: &[Effect]) {
+        self.end_items();
+        let (mut writers, mut writer) = (self.entry_writers.take().into_iter().peekable(), None);
         for (position, effect) in effects.iter().enumerate() {
             self.track_entry_reads(position);
-            while writers.next_if(|(end, _)| *end <= position).is_some() {}
+            while let Some((_, client)) = writers.next_if(|(start, _)| *start <= position) {
+                writer = Some(client);
+            }
             match effect {
                 Effect::Touched { key, .. } => {
-                    let writer = writers.peek().map(|(_, client)| *client);
                     self.prefixes.borrow_mut().record_write(key, writer);
                     let readers = self.table.borrow_mut().take(key);
                     self.invalidate_key(key, &readers.unwrap_or_default(), writer);

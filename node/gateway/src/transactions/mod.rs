@@ -23,6 +23,5 @@ mod settings;
 
 pub(crate) use self::conditions::parse_conditions;
 pub use self::conditions::{CONDITIONS, condition_keys};
-pub(crate) use self::node_command::run_queued_node_command;
 pub use self::settings::SETTING_COMMAND;
 pub(crate) use self::settings::as_replicated_write;

@@ -1,4 +1,5 @@
-//! Runs a node command (one that the gateway handles instead of the engine) inside a transaction.
+//! Runs a node command (one that the gateway handles instead of the engine) inside a transaction, or
+//! behind a pipelined write.
 
 use std::rc::Rc;
 
@@ -11,36 +12,39 @@ use crate::node_error;
 use crate::registry::CommandEntry;
 use crate::session::Session;
 
-/// Runs the command and appends its reply. The engine must not be borrowed.
-///
-/// A command that replies asynchronously or needs its own log entry cannot be atomic with the
-/// transaction, and is rejected.
-pub(crate) fn run_queued_node_command(
-    gateway: &Rc<Gateway>,
-    session: &Rc<Session>,
-    entry: &CommandEntry,
-    args: Args<'_>,
-    output: &mut Vec<u8>,
-) {
-    let reply_start = output.len();
-    if !entry.has_handler {
-        return;
+impl Gateway {
+    /// Runs a command that has passed its checks, and appends its reply. The engine must not be
+    /// borrowed.
+    ///
+    /// A command that replies asynchronously or needs its own log entry cannot keep its place among
+    /// the others, and is rejected.
+    pub(crate) fn run_at_delivery(
+        &self,
+        session: &Rc<Session>,
+        entry: &CommandEntry,
+        args: Args<'_>,
+        output: &mut Vec<u8>,
+    ) {
+        let reply_start = output.len();
+        if !entry.has_handler {
+            return;
+        }
+        if session.in_exec.get() {
+            session.activity.last_command.set(Some(entry.command_index));
+        }
+        let mut reply = Writer::new(output, session.options.protocol.get())
+            .with_limit(self.service.output_bytes_max());
+        let outcome = self.run_node_command(entry, session, args, &mut reply);
+        let error = match outcome {
+            _ if reply.is_truncated() => quoris_engine::error::REPLY_TOO_LARGE,
+            Ok(Outcome::Done | Outcome::Pushed) => return,
+            Ok(Outcome::Close) => return session.transport.close_after_reply(),
+            Ok(Outcome::Async(_) | Outcome::Write(_)) => node_error::NOT_IN_EXEC,
+            Err(error) => error,
+        };
+        output.truncate(reply_start);
+        Writer::new(output, session.options.protocol.get()).error(error.as_str());
+        self.stats.record_failed(entry.command_index);
+        self.stats.count_error(&error);
     }
-    session.activity.last_command.set(Some(entry.command_index));
-    let was_in_exec = session.in_exec.replace(true);
-    let mut reply = Writer::new(output, session.options.protocol.get())
-        .with_limit(gateway.service.output_bytes_max());
-    let outcome = gateway.run_node_command(entry, session, args, &mut reply);
-    session.in_exec.set(was_in_exec);
-    let error = match outcome {
-        _ if reply.is_truncated() => quoris_engine::error::REPLY_TOO_LARGE,
-        Ok(Outcome::Done | Outcome::Pushed) => return,
-        Ok(Outcome::Close) => return session.transport.close_after_reply(),
-        Ok(Outcome::Async(_) | Outcome::Write(_)) => node_error::NOT_IN_EXEC,
-        Err(error) => error,
-    };
-    output.truncate(reply_start);
-    Writer::new(output, session.options.protocol.get()).error(error.as_str());
-    gateway.stats.record_failed(entry.command_index);
-    gateway.stats.count_error(&error);
 }

@@ -1,6 +1,6 @@
 //! A blocking RESP client that formats replies as text for assertions.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -33,6 +33,12 @@ impl Connection {
     /// Sends a command without waiting for the reply.
     pub fn send(&mut self, args: &[&str]) {
         self.0.send(args).unwrap_or_else(|error| panic!("{args:?}: {error}"));
+    }
+
+    /// Sends inline commands with one system call, so that the node reads them together.
+    pub fn send_pipeline(&mut self, lines: &[&str]) {
+        let pipeline = lines.join("\r\n") + "\r\n";
+        self.0.stream().write_all(pipeline.as_bytes()).expect("the node reads");
     }
 
     /// Reads the next reply or push message. Fails on EOF or timeout.

@@ -92,11 +92,21 @@ fn leader_without_quorum_reports_unknown_outcome() {
     // A leader without a lease would reject the next write instead of appending it.
     assert_eq!(cluster.query_with_retries(0, &["SET", "a", "0"]), "OK");
     let leader = cluster.wait_for_leader(0);
+    let [mut client, mut subscriber] = [(); 2].map(|()| cluster.machines[leader].connect());
+    subscriber.query(&["SUBSCRIBE", "c"]);
     for index in (0..3).filter(|index| *index != leader) {
         cluster.machines[index].crash();
     }
-    let reply = cluster.machines[leader].query(&["SET", "a", "1"]);
-    assert!(reply.starts_with("-ERR outcome unknown"), "{reply}");
+    client.send_pipeline(&["SET a 1", "SELECT 1", "PUBLISH c early", "CLIENT SETNAME n", "PING"]);
+    for expected in ["-ERR outcome unknown", "OK", "-TRYAGAIN", "OK", "PONG"] {
+        let reply = client.receive();
+        assert!(reply.starts_with(expected), "{reply}");
+    }
+    let info = client.query(&["CLIENT", "INFO"]);
+    assert!(info.contains(" name=n ") && info.contains(" db=1 "), "{info}");
+    // The subscriber may have been disconnected, but it has no message.
+    let reply = subscriber.try_query(&["PING"]).unwrap_or_default();
+    assert!(!reply.contains("early"), "{reply}");
     let reply = cluster.machines[leader].query(&["GET", "a"]);
     assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
     for index in (0..3).filter(|index| *index != leader) {

@@ -5,21 +5,12 @@ use std::task::{Context, Poll};
 use quoris_consensus::Outcome;
 use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::{Interests, SlotSet, Stamp};
-use quoris_shard_api::{
-    BatchTrace, Client as _, ClientEvent, Frontend, ShardEvent, Writers, Writes as _,
-};
+use quoris_shard_api::{BatchTrace, Client as _, ClientEvent, Frontend, ShardEvent, Writes as _};
 use quoris_types::{LogIndex, LogPosition};
 
 use super::batch::Remainder;
 use super::{Batch, Service};
 use crate::clients::Clients;
-
-/// Whether the notifications and messages among an entry's effects have been sent.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Messages {
-    Pending,
-    Published,
-}
 
 impl<F: Frontend> Clients for Service<F> {
     fn interests(&self) -> Interests {
@@ -44,8 +35,8 @@ impl<F: Frontend> Clients for Service<F> {
             self.fail_batch(tag, Outcome::NotAppended { leader: None });
             return false;
         }
-        let (effects, writers) = self.traced(&batch, position, || self.run_batch(stamp, &batch));
-        self.handle_own_effects(effects, (tag, stamp), &writers, Messages::Pending);
+        let (effects, reported) = self.traced(&batch, position, || self.run_batch(stamp, &batch));
+        self.handle_own_effects(effects, (tag, stamp), reported);
         self.finish_batch(batch, Some(position));
         true
     }
@@ -58,14 +49,14 @@ impl<F: Frontend> Clients for Service<F> {
         position: LogPosition,
     ) {
         let Some(mut batch) = self.take_pending(tag) else {
-            self.handle_own_effects(effects, (tag, stamp), &Writers::new(), Messages::Pending);
+            self.handle_own_effects(effects, (tag, stamp), 0);
             return self.frontend().on_event(ShardEvent::ProposalSettled);
         };
         let execution = batch.execution.take().expect("the batch has been executed");
         let remainder = batch.split_off(execution.items.len());
-        let writers =
+        let reported =
             self.traced(&batch, position, || self.deliver_batch(&batch, execution, &effects.list));
-        self.handle_own_effects(effects, (tag, stamp), &writers, Messages::Published);
+        self.handle_own_effects(effects, (tag, stamp), reported);
         match remainder {
             Some(remainder) => self.finish_part((tag, batch), remainder, position.index),
             None => self.finish_batch(batch, Some(position)),
@@ -73,7 +64,7 @@ impl<F: Frontend> Clients for Service<F> {
     }
 
     fn on_entry_applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp) {
-        self.handle_effects(effects, (tag, stamp), &Writers::new(), Messages::Pending);
+        self.handle_effects(effects, (tag, stamp), 0);
         self.frontend().on_event(ShardEvent::ProposalSettled);
     }
 
@@ -112,8 +103,8 @@ impl<F: Frontend> Service<F> {
     pub(super) fn deliver_read_batch(&self, tag: u64) {
         let mut batch = self.take_pending(tag).expect("the batch is in flight");
         let execution = batch.execution.take().expect("the batch has been executed");
-        let writers = self.deliver_batch(&batch, execution, &[]);
-        self.frontend().invalidate_caches(&[], &writers);
+        self.deliver_batch(&batch, execution, &[]);
+        self.frontend().invalidate_caches(&[]);
         self.serve_ready_keys();
         self.finish_batch(batch, None);
     }
@@ -164,30 +155,40 @@ impl<F: Frontend> Service<F> {
 
     /// Carries out the effects of a client batch of this node.
     #[inline]
-    fn handle_own_effects(
-        &self,
-        effects: Effects,
-        (tag, stamp): (u64, Stamp),
-        writers: &Writers,
-        messages: Messages,
-    ) {
+    fn handle_own_effects(&self, effects: Effects, (tag, stamp): (u64, Stamp), reported: usize) {
         if effects.charged > 0 {
             self.eviction.record_growth(effects.charged);
         }
-        self.handle_effects(effects, (Some(tag), stamp), writers, messages);
+        self.handle_effects(effects, (Some(tag), stamp), reported);
     }
 
+    /// Passes the next effects of an entry to the frontend.
+    #[inline]
+    pub(super) fn report_effects(&self, frontend: &F, effects: &[Effect], is_proposer: bool) {
+        frontend.invalidate_caches(effects);
+        for effect in effects {
+            match effect {
+                Effect::Notify { .. } if self.shard.loading().is_replayed(self.shard.applied()) => {
+                }
+                Effect::Notify { .. } | Effect::Publish { .. } => {
+                    frontend.publish_effect(effect, is_proposer)
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// The frontend has already received the first `reported` effects.
     fn handle_effects(
         &self,
         mut effects: Effects,
         (tag, stamp): (Option<u64>, Stamp),
-        writers: &Writers,
-        messages: Messages,
+        reported: usize,
     ) {
         let frontend = self.frontend();
         self.shard.record_effects(&mut effects);
         frontend.replicate(&effects.replication.take());
-        frontend.invalidate_caches(&effects.list, writers);
+        self.report_effects(&frontend, &effects.list[reported..], tag.is_some());
         for effect in effects.list {
             match effect {
                 Effect::Touched { db, key } => {
@@ -200,13 +201,7 @@ impl<F: Frontend> Service<F> {
                     self.watches.borrow_mut().invalidate_db(&engine, db);
                     self.blocked.signal_all_keys_ready();
                 }
-                Effect::Notify { .. } if self.shard.loading().is_replayed(self.shard.applied()) => {
-                }
-                Effect::Notify { .. } | Effect::Publish { .. } => {
-                    if messages == Messages::Pending {
-                        frontend.publish_effect(&effect, tag.is_some());
-                    }
-                }
+                Effect::Notify { .. } | Effect::Publish { .. } => {}
                 Effect::ReplicationStream => {
                     frontend.on_event(ShardEvent::ReplicationStreamChanged)
                 }

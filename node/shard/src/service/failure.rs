@@ -6,10 +6,9 @@ use quoris_shard_api::{
     Blocking as _, Client as _, ClientEvent, Frontend, ItemKind, Rejection, ReplySink as _,
     ShardEvent, UnblockReason,
 };
-use tokio::time::Instant;
 
-use super::apply::write_fixed_reply;
 use super::batch::Item;
+use super::replies::Replies;
 use super::{Batch, Service};
 
 impl<F: Frontend> Service<F> {
@@ -21,46 +20,41 @@ impl<F: Frontend> Service<F> {
             return frontend.on_event(ShardEvent::ProposalSettled);
         };
         let stopped_script = batch.execution.as_ref().and_then(|it| it.stopped_script.as_ref());
-        let mut sink = frontend.reply_sink(Instant::now());
-        for (client, mut indexes) in batch.clients() {
-            let mut output = sink.take_output(client);
-            while let Some(index) = indexes.next() {
-                let call = self.call(&batch, client, &batch.items[index]);
-                if let ItemKind::Exec(count) = call.kind {
-                    indexes.start += count as usize;
-                }
-                if call.kind.is_retry() {
-                    self.on_attempt_failed(client.id());
-                    if outcome == Outcome::Unknown && call.kind.is_logged() {
-                        self.unblock(client.id(), UnblockReason::OutcomeUnknown);
-                    }
-                    continue;
-                }
-                self.blocked.end_first_attempt(client.id());
-                let (reply_start, request) = (output.len(), index..indexes.start);
-                if call.kind == ItemKind::ReadyReply {
-                    write_fixed_reply(&call, &mut output);
-                } else {
-                    let rejection = match stopped_script {
-                        Some((at, error)) if request.contains(at) => {
-                            Rejection::Stopped(error.clone())
-                        }
-                        _ => {
-                            let slot = self.first_slot(&batch, &batch.items[request]);
-                            rejection_for(outcome, call.kind, slot)
-                        }
-                    };
-                    sink.reject(&call, rejection, &mut output);
-                }
-                sink.end_reply(client, &mut output, reply_start);
+        let mut replies = Replies::new(self, &frontend, &batch);
+        while let Some(client) = replies.next_client(drop) {
+            let (first, call) = (replies.next_item, replies.next_call(client));
+            if let ItemKind::Exec(count) = call.kind {
+                replies.next_item += count as usize;
             }
-            sink.return_output(client, output, 0);
-            frontend.on_client_event(
-                client,
-                ClientEvent::BatchAnswered { log_index: batch.previous_part },
-            );
+            if call.kind.is_retry() {
+                self.on_attempt_failed(client.id());
+                if outcome == Outcome::Unknown && call.kind.is_logged() {
+                    self.unblock(client.id(), UnblockReason::OutcomeUnknown);
+                }
+                continue;
+            }
+            self.blocked.end_first_attempt(client.id());
+            if call.kind == ItemKind::ReadyReply {
+                replies.write_fixed_reply(&call);
+            } else {
+                let request = first..replies.next_item;
+                let rejection = match stopped_script {
+                    Some((at, error)) if request.contains(at) => Rejection::Stopped(error.clone()),
+                    _ => rejection_for(
+                        outcome,
+                        call.kind,
+                        self.first_slot(&batch, &batch.items[request]),
+                    ),
+                };
+                replies.sink.reject(&call, rejection, &mut replies.output);
+            }
+            replies.sink.end_reply(&call, &mut replies.output, replies.reply_start);
         }
-        drop(sink);
+        drop(replies);
+        for range in &batch.client_ranges {
+            let event = ClientEvent::BatchAnswered { log_index: batch.previous_part };
+            frontend.on_client_event(&range.client, event);
+        }
         self.pending_batches.borrow_mut().reuse(batch);
         frontend.on_event(ShardEvent::ProposalSettled);
         self.serve_ready_keys();
@@ -79,8 +73,8 @@ impl<F: Frontend> Service<F> {
 
 fn rejection_for(outcome: Outcome, kind: ItemKind, slot: Option<Slot>) -> Rejection {
     match outcome {
-        Outcome::Unknown if kind != ItemKind::Read => Rejection::Unknown,
-        // A read has no effect, so it is safe to retry.
+        Outcome::Unknown if !matches!(kind, ItemKind::Read | ItemKind::Node) => Rejection::Unknown,
+        // It is not in the log, so it is safe to retry.
         Outcome::Unknown => Rejection::NotAppended { redirect: None },
         Outcome::NotAppended { leader } => Rejection::NotAppended { redirect: leader.zip(slot) },
     }

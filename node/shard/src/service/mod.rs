@@ -20,6 +20,7 @@ mod group_commit;
 mod leadership;
 mod proposal_timeout;
 mod reads;
+mod replies;
 mod scripts;
 mod sessions;
 mod watch;

@@ -47,8 +47,8 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         self.admit_commands(transaction, is_overdue)
     }
 
-    fn submit(&self, client: &Rc<F::Client>, request: &Request<'_>, is_write: bool) {
-        let command = self.command(request.command_index);
+    fn submit(&self, client: &Rc<F::Client>, request: &Request<'_>, kind: ItemKind) {
+        let (command, is_write) = (self.command(request.command_index), kind == ItemKind::Write);
         if is_write && command.command.spec.reply_size != ReplySize::Unknown {
             self.reserve_reply(command, &request.args, request.db, usize::MAX);
         }
@@ -56,7 +56,7 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         open_batch.has_scripts |= command.uses_interpreter
             || !is_write && command.is_leader_only_read && client.forwarded_request().is_some();
         let first_item = open_batch.items.len();
-        open_batch.push(client, request, if is_write { ItemKind::Write } else { ItemKind::Read });
+        open_batch.push(client, request, kind);
         drop(open_batch);
         if is_write && !self.blocked.is_empty() {
             self.enqueue_wakeups(first_item);

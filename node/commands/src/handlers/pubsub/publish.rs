@@ -4,7 +4,7 @@ use quoris_engine::spec::{Channels, Flags, string};
 use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
 use quoris_gateway::pubsub::Publisher;
-use quoris_gateway::session::{Kind, ReplyMode};
+use quoris_gateway::session::{ConnectionState, Kind, ReplyMode};
 use quoris_resp::Writer;
 
 use super::{FLAGS, SHARD_CHANNEL, pubsub_spec, shard_channels};
@@ -38,7 +38,8 @@ fn publish(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) 
         // The messages of a node outside the cluster reach none of its subscribers.
         cx.gateway.check_membership()?;
     }
-    if !cx.session.in_exec.get() && cx.gateway.pubsub.is_congested(kind, &args[1]) {
+    let may_wait = !cx.session.in_exec.get() && cx.session.state() == ConnectionState::Ready;
+    if may_wait && cx.gateway.pubsub.is_congested(kind, &args[1]) {
         return publish_and_wait(cx, kind, args);
     }
     // Inside `EXEC` this reply is an array element, so no message may be written after it.

@@ -99,7 +99,10 @@ impl<F: Frontend> Service<F> {
                 }
                 let duration = sink.stop_timer(&call);
                 sink.end_call(&call, reply.len());
-                sink.send(&call, &reply);
+                sink.end_reply(&call, &mut reply, 0);
+                let mut output = sink.take_output(client);
+                Writer::new(&mut output, client.protocol()).raw(&reply);
+                sink.return_output(client, output);
                 self.on_served(&mut sink, &call, result, duration);
             }
         }

@@ -185,7 +185,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
         self.execution.items.reserve(batch.items.len());
         let (mut prefetched_items, mut reply_bytes) = (0, 0);
         'batch: for ((client, mut indexes), range) in batch.clients().zip(&batch.client_ranges) {
-            let mut output = self.sink.take_buffer();
+            let mut output = Vec::new();
             self.protocol = client.protocol();
             service.set_running(range.request);
             while let Some(first) = indexes.next() {
@@ -389,7 +389,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
                 Writer::new(output, self.protocol).error(error.as_str());
                 result = Err(error);
             } else if call.kind == ItemKind::Node {
-                self.sink.run_node_command_early(call, output);
+                self.sink.run_node_command(call, output);
             } else if call.command.uses_interpreter {
                 script = self.run_script(index, call, output);
             } else {

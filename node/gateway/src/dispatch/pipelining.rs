@@ -1,0 +1,97 @@
+//! Keeps the commands that follow a pipelined write in its batch, so that the pipeline needs one
+//! commit. See [`Pipelining`] for node commands.
+
+use quoris_engine::error::OUT_OF_MEMORY;
+use quoris_engine::{Args, CommandError};
+use quoris_resp::Writer;
+use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
+
+use super::run::{Runner, StepResult};
+use crate::registry::{CommandEntry, MultiRole, Pipelining};
+use crate::session::{ConnectionState, Kind, apply_reply_mode};
+
+impl Runner<'_> {
+    /// Whether a node command may join the batch that holds the connection's writes.
+    pub(super) fn may_follow_batch(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
+        let is_eligible = match entry.pipelining {
+            _ if self.session.is_standalone() && entry.multi_role != MultiRole::SessionOnly => {
+                false
+            }
+            Pipelining::Barrier => false,
+            // `MONITOR` must show commands in order.
+            Pipelining::AtDispatch => !self.gateway.instruments.is_monitored(),
+            Pipelining::AtDelivery => true,
+            Pipelining::AfterCommit => {
+                let kind = if entry.keys == Keys::None { Kind::Channel } else { Kind::Shard };
+                !self.gateway.pubsub.is_congested(kind, &args[1])
+            }
+        };
+        is_eligible && !self.is_batch_full()
+    }
+
+    /// Adds a node command for which [`Runner::may_follow_batch`] holds, or its reply.
+    pub(super) fn follow_batch(
+        &mut self,
+        entry: &CommandEntry,
+        args: Args<'_>,
+        output: &mut Vec<u8>,
+    ) -> StepResult {
+        if entry.runs_at_delivery() {
+            // The batch copies the arguments, and then the reply or the message does.
+            if !self.reserve_batched_output(args.from(1).map(<[u8]>::len).sum()) {
+                return StepResult::ParkAndRetry(ConnectionState::Batch);
+            }
+            self.command_count += 1;
+            self.last_command = Some(entry.command_index);
+            self.submit_node_command(entry, args);
+        } else {
+            let reply_start = output.len();
+            self.count_call(entry);
+            self.gateway.run_at_delivery(self.session, entry, args, output);
+            self.end_reply(output, reply_start);
+            // It depends on the database.
+            self.invalidate_leader_state();
+        }
+        StepResult::Next
+    }
+
+    fn submit_node_command(&mut self, entry: &CommandEntry, args: Args<'_>) {
+        let (command_index, db) = (entry.command_index, self.session.options.db.get());
+        let request = Request { args, encoded: None, command_index, db, prepared: None };
+        self.gateway.service.submit(self.session, &request, ItemKind::Node);
+    }
+
+    /// Whether later commands must wait for a transaction, because it has a node command such as
+    /// `SELECT`.
+    pub(super) fn is_barrier(&self, transaction: &Transaction) -> bool {
+        let registry = &self.gateway.registry;
+        transaction.has_node_command()
+            && transaction.requests().any(|(kind, it)| {
+                kind == ItemKind::Node && !registry.entry(it.command_index).runs_at_delivery()
+            })
+    }
+
+    /// Whether a command that would get `error` must be checked again after the connection's batch,
+    /// which has no room for the reply or may free memory.
+    pub(super) fn postpones_error(&self, error: &CommandError) -> bool {
+        self.has_joined_batch
+            && !self.session.is_in_multi()
+            && (*error == OUT_OF_MEMORY || self.session.proxy().is_some() || self.is_batch_full())
+    }
+
+    /// Writes a reply, or queues it in the open batch if it follows a pipelined write.
+    pub(super) fn reply_in_order(&self, output: &mut Vec<u8>, write: impl FnOnce(&mut Writer<'_>)) {
+        let reply_start = output.len();
+        write(&mut Writer::new(output, self.session.options.protocol.get()));
+        self.end_reply(output, reply_start);
+    }
+
+    fn end_reply(&self, output: &mut Vec<u8>, reply_start: usize) {
+        if self.has_joined_batch {
+            self.submit_reply(&output[reply_start..]);
+            output.truncate(reply_start);
+        } else {
+            apply_reply_mode(self.session, output, reply_start);
+        }
+    }
+}
