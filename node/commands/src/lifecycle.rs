@@ -67,15 +67,11 @@ pub struct ServerParts {
 }
 
 impl Server {
-    /// Creates the gateway and connects it to the shard. Also returns the service through which the
-    /// gateway sends its requests.
+    /// Creates the gateway and connects it to the shard.
     ///
     /// # Errors
     /// Fails if the configuration has invalid `rename-command` directives.
-    pub fn new<T: Transport>(
-        parts: ServerParts,
-        env: &Env<T>,
-    ) -> Result<(Rc<Self>, Rc<Service<Gateway>>), RenameError> {
+    pub fn new<T: Transport>(parts: ServerParts, env: &Env<T>) -> Result<Rc<Self>, RenameError> {
         let ServerParts { config, identity, shard, listeners, ports, tls, users, is_restart, stop } =
             parts;
         let (registry, handlers) = table::build();
@@ -124,6 +120,7 @@ impl Server {
                     dial.clone(),
                     env.entropy.clone(),
                 )),
+                service: service.expect("the gateway has been created"),
                 psync: psync.expect("the gateway has been created"),
                 saves: Saves::new(shard.started_ms()),
                 gateway,
@@ -146,7 +143,7 @@ impl Server {
             }
         });
         server.configured_users.enforce(&server.gateway.acl);
-        Ok((server, service.expect("the gateway has been created")))
+        Ok(server)
     }
 
     /// Starts the tasks that clients need even before the shard's data is loaded.

@@ -14,7 +14,7 @@ use quoris_interop::Dial;
 use quoris_interop::psync::Psync;
 use quoris_interop::upstream::Upstream;
 use quoris_resp::Writer;
-use quoris_shard::Shard;
+use quoris_shard::{Service, Shard};
 use quoris_storage::{Disk, Meta};
 use tokio::sync::watch;
 
@@ -28,6 +28,8 @@ pub struct Server {
     pub gateway: Rc<Gateway>,
     /// This node's replica of its shard.
     pub shard: Rc<Shard>,
+    /// Runs the gateway's requests on that replica.
+    pub service: Rc<Service<Gateway>>,
     /// Node, shard and cluster IDs.
     pub identity: Identity,
     pub event_log: Rc<dyn EventLog>,

@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use quoris_engine::Engine;
 use quoris_gateway::registry::Registry;
-use quoris_gateway::standalone_script_hooks;
 use quoris_script::LuaHost;
 use quoris_shard_api::CommandInfo;
 
@@ -55,7 +54,6 @@ pub fn registry() -> Registry {
 pub fn host_scripts(engine: &mut Engine) {
     engine.set_catalog(Rc::clone(registry().catalog()));
     engine.set_script_host(Box::new(LuaHost::new()));
-    engine.set_script_hooks(standalone_script_hooks());
 }
 
 fn node_commands() -> impl Iterator<Item = &'static NodeCommand> {

@@ -174,7 +174,7 @@ impl Gateway {
         let (config, registry) = (Rc::new(RefCell::new(config)), Rc::new(registry));
         let (ports, tasks) = (Rc::new(Cell::new(ports)), Rc::new(Tasks::new()));
         let gateway = Rc::new_cyclic(|gateway| {
-            let script_hooks = Rc::new(NodeScriptHooks::new(gateway.clone()));
+            let script_hooks = Rc::new(NodeScriptHooks::default());
             let service = new_service(gateway.clone(), &registry, script_hooks.clone());
             let clients =
                 Rc::new(Clients::new(config.clone(), stats.clone(), service.clone(), limits));

@@ -98,7 +98,6 @@ pub use self::hooks::{NodeCommands, Outcome, RedisReplicas};
 pub use self::min_replicas::MinReplicas;
 pub use self::parking::{ParkedClients, Pause};
 pub use self::routing::{MasterLink, Routes, Routing};
-pub use self::scripts::standalone_script_hooks;
 pub use self::socket::{Ports, Socket, host_and_port};
 pub use self::stats::{CommandStats, Histogram, Stats};
 pub use self::tasks::Tasks;

@@ -106,7 +106,7 @@ impl Node {
             is_restart,
             stop,
         };
-        let (server, service) = Server::new(server_parts, env)?;
+        let server = Server::new(server_parts, env)?;
         if !cluster.view.is_single_node() {
             // The shard's replicated settings override the node's configuration.
             shard.sync_settings();
@@ -149,7 +149,7 @@ impl Node {
         if accept_while_loading {
             accept_clients(&server, unopened.take(), &mut tasks);
         }
-        let on_outcome = service.outcome_callback();
+        let on_outcome = server.service.outcome_callback();
         let group = match start_shard(&server, on_outcome, &group_env, env.limits.log).await {
             Ok(group) => group,
             Err(error) => {
@@ -168,7 +168,7 @@ impl Node {
 
         // Start the background tasks and serve clients.
         shard.spawn_tasks(&mut tasks);
-        service.spawn_tasks(&mut tasks);
+        server.service.spawn_tasks(&mut tasks);
         server.start_background_tasks(&mut tasks);
         accept_clients(&server, unopened, &mut tasks);
         server.event_log.open();

@@ -271,9 +271,6 @@ pub trait Watches {
     /// Returns `None` if the client has not called [`Watches::watch`] since it last unwatched.
     fn watch_status(&self, client: ClientId) -> Option<WatchStatus>;
 
-    /// The number of watched keys, counted once per database.
-    fn watched_key_count(&self) -> usize;
-
     /// Checks a client's watched keys. `writes` is set if its transaction needs a log entry.
     fn check_watches(&self, client: ClientId, writes: bool, now_ms: u64) -> KeyCheck;
 
@@ -332,8 +329,6 @@ pub trait Blocking<C> {
     /// Returns a blocked client's command in RESP if it has been rewritten, as `XREAD` is to replace
     /// `$` with an ID.
     fn rewritten_command(&self, client: ClientId) -> Option<Vec<u8>>;
-
-    fn blocking_stats(&self) -> BlockingStats;
 }
 
 /// The replicated [sessions](quoris_engine::sessions) of gateways that forward requests.
@@ -369,7 +364,7 @@ pub enum FiberResult {
     Yielded(LocalBoxFuture<'static, Vec<u8>>),
 }
 
-/// Read-only scripts, and control of the running script. Other scripts are submitted as writes.
+/// Read-only scripts, and the state of the running script. Other scripts are submitted as writes.
 pub trait Scripts<C> {
     /// Whether a scripting command is declared not to write.
     fn is_read_only_script(&self, command: &CommandInfo, args: &Args<'_>) -> bool;
@@ -397,33 +392,8 @@ pub trait Scripts<C> {
     /// Returns `None` between two scripts.
     fn running_script(&self) -> Option<RunningScript>;
 
-    /// The encoded request of the running script if it is a function, and otherwise nothing.
-    fn running_function_request(&self) -> Vec<u8>;
-
-    /// Ends `script`. If it has written, its batch is discarded, which with `persistence none` first
-    /// needs a reply from the followers.
-    fn kill_script(
-        self: Rc<Self>,
-        script: RunningScript,
-    ) -> LocalBoxFuture<'static, std::result::Result<(), StopScriptError>>;
-
-    /// Whether the running script has been told to end.
-    fn is_script_stopped(&self) -> bool;
-
     /// Whether scripts may call commands with the `noscript` flag.
     fn allows_denied_script_commands(&self) -> bool;
-
-    /// Writes the `engines` field of `FUNCTION STATS`.
-    fn write_function_engines(&self, reply: &mut Writer<'_>);
-
-    /// The bytes that a script may allocate.
-    fn script_memory_limit(&self) -> usize;
-
-    /// See [`ScriptHooks::admits_writes`](quoris_engine::scripting::ScriptHooks::admits_writes).
-    fn admits_script_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool;
-
-    /// See [`ScriptHooks::roll_back`](quoris_engine::scripting::ScriptHooks::roll_back).
-    fn roll_back_script(&self);
 }
 
 /// The memory that is available to clients.

@@ -2,11 +2,9 @@
 
 use std::rc::Rc;
 
-use quoris_engine::scripting::ScriptHooks;
+use quoris_engine::scripting::ScriptControl;
 use quoris_engine::spec::Group;
-use quoris_engine::{
-    Args, CommandError, Engine, Interests, ReadParams, Result, Run, Seeds, Settings, Stamp, VERSION,
-};
+use quoris_engine::{Args, Engine, Interests, ReadParams, Run, Seeds, Settings, Stamp, VERSION};
 use quoris_resp::{
     Limits, Protocol, Reply, ReplyError, ReplyScanner, RequestParser, Span, Writer, encode_command,
 };
@@ -66,7 +64,7 @@ impl Replica {
     #[must_use]
     pub fn with_lua(mut self) -> Self {
         self.engine.set_script_host(Box::new(LuaHost::new().with_budget(SCRIPT_STEPS_MAX)));
-        self.engine.set_script_hooks(Rc::new(MemoryLimitHooks));
+        self.engine.set_script_control(Rc::new(LowMemoryLimit));
         self
     }
 
@@ -192,9 +190,9 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
 }
 
 /// Gives scripts a low memory limit.
-struct MemoryLimitHooks;
+struct LowMemoryLimit;
 
-impl ScriptHooks for MemoryLimitHooks {
+impl ScriptControl for LowMemoryLimit {
     fn roll_back(&self) {}
 
     fn script_memory_limit(&self) -> usize {
@@ -207,25 +205,5 @@ impl ScriptHooks for MemoryLimitHooks {
 
     fn was_stopped(&self) -> bool {
         false
-    }
-
-    fn subscriber_count(&self, _: &[u8], _: bool) -> usize {
-        0
-    }
-
-    fn is_observing(&self) -> bool {
-        false
-    }
-
-    fn before_command(&self, _: &Args<'_>, _: u16) {}
-
-    fn after_command(&self, _: &Args<'_>, _: u16, _: &Result) {}
-
-    fn on_rejected(&self, _: &Args<'_>, _: &CommandError) {}
-
-    fn on_error_reply(&self, _: &str, _: bool) {}
-
-    fn run(&self, _: Args<'_>, _: u16, _: &mut Writer<'_>) -> Result {
-        Err(CommandError::fixed("ERR not a command of the engine"))
     }
 }

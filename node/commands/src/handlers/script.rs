@@ -1,11 +1,9 @@
 //! `SCRIPT KILL`, `FUNCTION KILL` and `FUNCTION STATS`.
 
-use std::rc::Rc;
-
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
-use quoris_shard_api::{StopScriptError, parse_spans};
+use quoris_shard_api::{Scripts as _, StopScriptError, parse_spans};
 
 use crate::declare::{Handler, NodeCx};
 
@@ -29,14 +27,13 @@ const UNKILLABLE: CommandError = CommandError::fixed(
 );
 
 fn kill(cx: &NodeCx<'_>, is_function: bool) -> Result<Outcome> {
-    let service = &cx.gateway.service;
+    let service = &cx.server.service;
     let running = service.running_script().ok_or(NOT_BUSY)?;
     if running.is_function != is_function {
         return Err(node_error::busy(running.is_function));
     }
-    let stopped = Rc::clone(service).kill_script(running);
     cx.defer(async move |cx| {
-        stopped.await.map_err(|error| match error {
+        cx.server.service.kill_script(running).await.map_err(|error| match error {
             StopScriptError::NotRunning => NOT_BUSY,
             StopScriptError::OnlyCopy => UNKILLABLE,
         })?;
@@ -45,7 +42,7 @@ fn kill(cx: &NodeCx<'_>, is_function: bool) -> Result<Outcome> {
 }
 
 fn function_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let service = &cx.gateway.service;
+    let service = &cx.server.service;
     let running = service.running_script();
     if running.is_some_and(|running| !running.is_function) {
         return Err(node_error::busy(false));

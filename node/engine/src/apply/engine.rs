@@ -22,7 +22,9 @@ use crate::command::growth::{REPEATED_ARGS_MIN, check_repeated_sources};
 use crate::command::propagation::{
     self, BufferMark, PropagationNotes, ReplicationBuffer, ReplicationStream,
 };
-use crate::command::scripting::{Caller, ReadOnlyReason, ScriptHooks, ScriptHost, Scripting};
+use crate::command::scripting::{
+    Caller, ReadOnlyReason, ScriptControl, ScriptHooks, ScriptHost, Scripting,
+};
 use crate::command::spec::Group;
 use crate::command::{Args, Command, CommandTable, PreparedKey, Run, find_subcommand};
 use crate::commands::FAMILIES;
@@ -115,6 +117,10 @@ impl Engine {
         self.scripting.hooks = Some(hooks);
     }
 
+    pub fn set_script_control(&mut self, control: Rc<dyn ScriptControl>) {
+        self.scripting.control = Some(control);
+    }
+
     /// Installs the catalog of all commands, including those outside the engine, because the ACL
     /// rules of a script's caller can refer to any of them.
     pub fn set_catalog(&mut self, catalog: Rc<CommandCatalog>) {
@@ -125,6 +131,7 @@ impl Engine {
     /// replaces.
     pub fn inherit_script_host(&mut self, previous: &mut Engine) {
         self.scripting.hooks = previous.scripting.hooks.take();
+        self.scripting.control = previous.scripting.control.take();
         self.scripting.set_catalog(previous.scripting.catalog());
         if let Some(host) = previous.scripting.uninstall_host() {
             self.set_script_host(host);

@@ -141,9 +141,9 @@ impl Backend for WriteBackend<'_, '_> {
         let is_admitted = |bytes, ignores_maxmemory| {
             engine
                 .scripting
-                .hooks
+                .control
                 .as_ref()
-                .is_none_or(|hooks| hooks.admits_writes(bytes, ignores_maxmemory))
+                .is_none_or(|it| it.admits_writes(bytes, ignores_maxmemory))
         };
         let (entry, mut total_bytes) =
             (&mut *self.cx.entry, engine.scripting.unchecked_bytes.get());
@@ -212,15 +212,15 @@ impl Backend for WriteBackend<'_, '_> {
 
     #[cold]
     fn roll_back_request(&mut self) {
-        let hooks = self.cx.scripting().hooks.clone();
+        let control = self.cx.scripting().control.clone();
         if self.cx.entry.request.has_written
             && !self.cx.entry.request.has_failed
-            && let Some(hooks) = hooks
+            && let Some(control) = control
         {
             self.cx.entry.has_script_written = true;
             self.cx.entry.request.has_failed = true;
             self.cx.engine.borrow_mut().has_irreversible_writes = !self.cx.entry.can_undo();
-            hooks.roll_back();
+            control.roll_back();
         }
     }
 }

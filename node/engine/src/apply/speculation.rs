@@ -232,7 +232,7 @@ impl SpeculativeEntry {
             // The caller undoes a transaction, because the replies of its other commands change too.
             if self.atomic_depth == 1
                 && self.has_script_written
-                && engine.scripting.hooks.as_ref().is_some_and(|hooks| hooks.was_stopped())
+                && engine.scripting.control.as_ref().is_some_and(|it| it.was_stopped())
             {
                 self.undo(&mut engine);
             }
@@ -537,8 +537,8 @@ impl Engine {
         interests: Interests,
         run: impl FnOnce(&mut SpeculativeEntry, &RefCell<Engine>),
     ) -> (Vec<u8>, Effects) {
-        let hooks = self.scripting.hooks.as_ref();
-        let bytes_max = hooks.map_or(MEMORY_LIMIT_MAX, |hooks| hooks.script_memory_limit());
+        let control = self.scripting.control.as_ref();
+        let bytes_max = control.map_or(MEMORY_LIMIT_MAX, |it| it.script_memory_limit());
         let mut entry = SpeculativeEntry::begin(self, self.term, stamp, interests, bytes_max);
         let placeholder = Engine::new(Settings::default(), Seeds { hash: [0; 16] });
         let engine = RefCell::new(core::mem::replace(self, placeholder));

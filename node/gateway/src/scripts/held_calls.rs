@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quoris_engine::Args;
+use quoris_engine::scripting::memory_limit;
 use quoris_resp::encode_command;
 use quoris_shard_api::parse_spans;
 
@@ -29,7 +30,7 @@ pub struct HeldCalls {
 impl HeldCalls {
     /// Adds a call. Beyond the script memory limit, drops it and disconnects the monitors.
     pub(super) fn push(&mut self, gateway: &Gateway, executed: &ExecutedCommand<'_>) {
-        if self.bytes > gateway.service.script_memory_limit() {
+        if self.bytes > memory_limit(gateway.service.headroom()) {
             return gateway.instruments.close_monitors();
         }
         let (ExecutedCommand { entry, args, db, duration, .. }, mut request) =

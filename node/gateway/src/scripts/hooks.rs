@@ -5,10 +5,10 @@
 //! therefore timed, and the script's following cheap calls are assumed to take as long.
 
 use std::cell::{Cell, RefCell};
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_engine::scripting::{MEMORY_LIMIT_MAX, ScriptHooks, rejections};
+use quoris_engine::scripting::{ScriptHooks, rejections};
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Result, Run};
 use quoris_resp::Writer;
@@ -25,24 +25,12 @@ use crate::session::{Kind, Session};
 const GROUP_SIZE: usize = 16;
 
 /// The node's script hooks. Only one script runs at a time.
+#[derive(Default)]
 pub(crate) struct NodeScriptHooks {
-    /// Dangling for an engine outside a node.
-    gateway: Weak<Gateway>,
     script: RefCell<Option<ActiveScript>>,
     reply_info: Cell<ScriptReplyInfo>,
     /// `Some` while the calls of the script may not be reported yet.
     held_calls: RefCell<Option<HeldCalls>>,
-}
-
-impl NodeScriptHooks {
-    pub(crate) fn new(gateway: Weak<Gateway>) -> Self {
-        NodeScriptHooks {
-            gateway,
-            held_calls: RefCell::default(),
-            script: RefCell::default(),
-            reply_info: Cell::default(),
-        }
-    }
 }
 
 /// Error accounting for a script's reply.
@@ -126,29 +114,6 @@ impl Gateway {
 }
 
 impl ScriptHooks for NodeScriptHooks {
-    fn script_memory_limit(&self) -> usize {
-        self.gateway
-            .upgrade()
-            .map_or(MEMORY_LIMIT_MAX, |gateway| gateway.service.script_memory_limit())
-    }
-
-    fn admits_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool {
-        self.gateway
-            .upgrade()
-            .is_none_or(|gateway| gateway.service.admits_script_writes(bytes, ignores_maxmemory))
-    }
-
-    fn roll_back(&self) {
-        self.gateway.upgrade().inspect(|gateway| gateway.service.roll_back_script());
-    }
-
-    fn was_stopped(&self) -> bool {
-        self.script
-            .borrow()
-            .as_ref()
-            .is_some_and(|script| script.gateway.service.is_script_stopped())
-    }
-
     fn subscriber_count(&self, channel: &[u8], sharded: bool) -> usize {
         let kind = if sharded { Kind::Shard } else { Kind::Channel };
         let script = self.script.borrow();

@@ -44,7 +44,7 @@ pub use self::batch::REQUEST_BYTES_MAX;
 use self::batch::{Item, PendingBatches};
 use self::blocking::BlockedClients;
 use self::group_commit::GroupCommit;
-use self::scripts::ScriptState;
+use self::scripts::{Control, ScriptState};
 use self::watch::WatchTable;
 use crate::accountant::Accountant;
 use crate::engine_cell::EngineCell;
@@ -127,6 +127,7 @@ impl<F: Frontend> Service<F> {
             is_leader_confirmed: Cell::new(false),
         });
         let weak_service = Rc::downgrade(&service);
+        service.engine.borrow_mut().set_script_control(Rc::new(Control(weak_service.clone())));
         service.shard.clients.set(weak_service);
         service
     }

@@ -155,13 +155,6 @@ impl<F: Frontend> Watches for Service<F> {
         })
     }
 
-    fn watched_key_count(&self) -> usize {
-        let database_count = |watchers: &BTreeSet<(u16, ClientId)>| {
-            watchers.iter().map(|(db, _)| db).collect::<BTreeSet<_>>().len()
-        };
-        self.watches.borrow().by_key.values().map(database_count).sum()
-    }
-
     fn check_watches(&self, client: ClientId, writes: bool, now_ms: u64) -> KeyCheck {
         let (watches, engine) = (self.watches.borrow(), self.engine.borrow());
         let keys = match watches.by_client.get(&client) {
@@ -214,6 +207,14 @@ impl<F: Frontend> Watches for Service<F> {
 }
 
 impl<F: Frontend> Service<F> {
+    /// The number of watched keys, counted once per database.
+    pub fn watched_key_count(&self) -> usize {
+        let database_count = |watchers: &BTreeSet<(u16, ClientId)>| {
+            watchers.iter().map(|(db, _)| db).collect::<BTreeSet<_>>().len()
+        };
+        self.watches.borrow().by_key.values().map(database_count).sum()
+    }
+
     /// Whether a write that is open or in flight may change a key for which `is_checked` holds.
     /// Databases are ignored, because some commands access two.
     fn may_change(&self, is_checked: impl Fn(&[u8]) -> bool) -> bool {

@@ -8,7 +8,7 @@ use core::cell::Ref;
 
 use quoris_resp::{Span, Writer};
 
-use crate::command::scripting::{Script, ScriptHooks, ScriptHost, ScriptParams, Scripting};
+use crate::command::scripting::{Script, ScriptControl, ScriptHost, ScriptParams, Scripting};
 use crate::command::{Args, Command};
 use crate::error::Result;
 use crate::settings::Settings;
@@ -44,8 +44,8 @@ pub(crate) trait ScriptEntry {
 }
 
 impl ScriptCx<'_> {
-    pub(crate) fn hooks(&self) -> Option<Rc<dyn ScriptHooks>> {
-        self.entry.scripting().hooks.clone()
+    pub(crate) fn control(&self) -> Option<Rc<dyn ScriptControl>> {
+        self.entry.scripting().control.clone()
     }
 
     /// Calls `run` with the interpreter.

@@ -5,9 +5,8 @@ use quoris_resp::Writer;
 use crate::command::Args;
 use crate::error::{CommandError, Result};
 
-/// Implemented by the node to observe the commands that scripts call, and to execute the node
-/// commands among them.
-pub trait ScriptHooks {
+/// Implemented by the shard to limit and stop scripts.
+pub trait ScriptControl {
     /// The [`memory_limit`](super::memory_limit) of a script that starts now, in bytes.
     fn script_memory_limit(&self) -> usize;
 
@@ -21,7 +20,11 @@ pub trait ScriptHooks {
 
     /// Returns whether the script that has just ended was stopped by the node.
     fn was_stopped(&self) -> bool;
+}
 
+/// Implemented by the node to observe the commands that scripts call, and to execute the node
+/// commands among them.
+pub trait ScriptHooks {
     /// Returns the number of this node's subscriptions that match a channel.
     fn subscriber_count(&self, channel: &[u8], sharded: bool) -> usize;
 

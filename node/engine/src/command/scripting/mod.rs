@@ -34,7 +34,7 @@ use quoris_resp::{Protocol, Writer};
 pub(crate) use cache::ScriptCache;
 pub use caller::{ACL_DENIED_PREFIX, Caller};
 pub(crate) use calls::{Backend, Dispatcher, ReadDispatcher, ReadScriptState, insert_keys};
-pub use hooks::{ReadOnlyReason, ScriptHooks};
+pub use hooks::{ReadOnlyReason, ScriptControl, ScriptHooks};
 pub use rules::{NO_REPLICAS, rejections};
 pub(crate) use rules::{NO_WRITES, READ_ONLY_REPLICA};
 pub use sha::Sha;
@@ -252,6 +252,7 @@ pub(crate) struct Scripting {
     catalog: OnceCell<Rc<CommandCatalog>>,
     /// Callbacks into the node.
     pub hooks: Option<Rc<dyn ScriptHooks>>,
+    pub control: Option<Rc<dyn ScriptControl>>,
     host: RefCell<Option<Box<dyn ScriptHost>>>,
 }
 
@@ -286,8 +287,8 @@ impl Scripting {
     pub(crate) fn borrow_host(&self) -> Result<RefMut<'_, dyn ScriptHost + 'static>> {
         let host = self.host.try_borrow_mut().map_err(|_| NO_HOST)?;
         let mut host = RefMut::filter_map(host, Option::as_deref_mut).map_err(|_| NO_HOST)?;
-        let hooks = self.hooks.as_ref();
-        host.set_memory_limit(hooks.map_or(MEMORY_LIMIT_MAX, |hooks| hooks.script_memory_limit()));
+        let control = self.control.as_ref();
+        host.set_memory_limit(control.map_or(MEMORY_LIMIT_MAX, |it| it.script_memory_limit()));
         Ok(host)
     }
 

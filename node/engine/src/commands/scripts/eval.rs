@@ -104,7 +104,7 @@ fn eval(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     cx.with_host(|_, host| compile(host, &script))?;
     let result = run_as_write(cx, &script, parameters, reply);
     // Caching is a write, which a script that is stopped should not have to roll back.
-    if !cx.hooks().is_some_and(|hooks| hooks.was_stopped()) {
+    if !cx.control().is_some_and(|it| it.was_stopped()) {
         add_to_cache(cx, &script);
     }
     result

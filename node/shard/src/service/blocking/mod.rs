@@ -100,13 +100,13 @@ impl<F: Frontend> Blocking<F::Client> for Service<F> {
     fn rewritten_command(&self, client: ClientId) -> Option<Vec<u8>> {
         self.blocked.get(client)?.command.rewritten().map(<[u8]>::to_vec)
     }
-
-    fn blocking_stats(&self) -> BlockingStats {
-        self.blocked.stats()
-    }
 }
 
 impl<F: Frontend> Service<F> {
+    pub fn blocking_stats(&self) -> BlockingStats {
+        self.blocked.stats()
+    }
+
     /// Blocks a client whose first attempt found nothing at `now`. If `early_unblock` is set,
     /// unblocks it again immediately.
     pub(super) fn block(

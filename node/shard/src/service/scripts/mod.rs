@@ -36,6 +36,8 @@ use quoris_script::{FiberControl, LuaHost};
 use quoris_shard_api::RunningScript;
 use tokio::time::Instant;
 
+pub(super) use self::run::Control;
+
 /// How long a script runs before it yields.
 const TIME_SLICE: Duration = Duration::from_millis(5);
 /// The slice limit in instructions, for the simulation, where time stands still while the node

@@ -1,9 +1,9 @@
 //! Runs one script, and controls the one that is running.
 
 use std::io;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
-use futures::future::LocalBoxFuture;
+use quoris_engine::scripting::{MEMORY_LIMIT_MAX, ScriptControl};
 use quoris_engine::{Args, Result};
 use quoris_resp::{Writer, encode_command};
 use quoris_shard_api::{
@@ -69,6 +69,25 @@ impl<F: Frontend> Service<F> {
         }
         let calls = frontend.end_script(call, &result);
         ScriptEnd { result, stop_reason, calls }
+    }
+
+    /// The encoded request of the running script if it is a function, and otherwise nothing.
+    pub fn running_function_request(&self) -> Vec<u8> {
+        self.scripts.function_request.borrow().clone()
+    }
+
+    /// Writes the `engines` field of `FUNCTION STATS`.
+    pub fn write_function_engines(&self, reply: &mut Writer<'_>) {
+        self.engine.metadata().write_function_engines(reply);
+    }
+
+    /// Ends `script`. With `persistence none`, discarding its writes may need a reply from the
+    /// followers.
+    ///
+    /// # Errors
+    /// Returns why it was not stopped.
+    pub async fn kill_script(&self, script: RunningScript) -> Result<(), StopScriptError> {
+        self.stop_script(script, StopReason::Killed).await
     }
 
     /// Ends `script`, unless its writes could not be undone.
@@ -142,43 +161,37 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
         self.scripts.current.get()
     }
 
-    fn running_function_request(&self) -> Vec<u8> {
-        self.scripts.function_request.borrow().clone()
-    }
-
-    fn kill_script(
-        self: Rc<Self>,
-        script: RunningScript,
-    ) -> LocalBoxFuture<'static, std::result::Result<(), StopScriptError>> {
-        Box::pin(async move { self.stop_script(script, StopReason::Killed).await })
-    }
-
-    fn is_script_stopped(&self) -> bool {
-        self.scripts.is_aborted.get() || self.scripts.stop_reason.get().is_some()
-    }
-
     fn allows_denied_script_commands(&self) -> bool {
         self.engine.borrow().settings().allow_denied_script_commands
     }
+}
 
-    fn write_function_engines(&self, reply: &mut Writer<'_>) {
-        self.engine.metadata().write_function_engines(reply);
+/// The engine's reference to the service that owns it.
+pub(in crate::service) struct Control<F: Frontend>(pub(in crate::service) Weak<Service<F>>);
+
+impl<F: Frontend> ScriptControl for Control<F> {
+    fn script_memory_limit(&self) -> usize {
+        self.0.upgrade().map_or(MEMORY_LIMIT_MAX, |it| it.accountant.script_memory_limit())
     }
 
-    fn roll_back_script(&self) {
-        let needs_reload = self.engine.metadata().has_irreversible_writes();
-        self.scripts.stop(if !needs_reload || self.scripts.confirm_reload() {
+    fn admits_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool {
+        let service = self.0.upgrade();
+        service.is_none_or(|it| it.shard.admission.admits_script_writes(bytes, ignores_maxmemory))
+    }
+
+    fn roll_back(&self) {
+        let Some(service) = self.0.upgrade() else { return };
+        let needs_reload = service.engine.metadata().has_irreversible_writes();
+        service.scripts.stop(if !needs_reload || service.scripts.confirm_reload() {
             StopReason::OutOfMemory
         } else {
             StopReason::OutOfMemoryOnOnlyCopy
         });
     }
 
-    fn script_memory_limit(&self) -> usize {
-        self.accountant.script_memory_limit()
-    }
-
-    fn admits_script_writes(&self, bytes: usize, ignores_maxmemory: bool) -> bool {
-        self.shard.admission.admits_script_writes(bytes, ignores_maxmemory)
+    fn was_stopped(&self) -> bool {
+        let service = self.0.upgrade();
+        service
+            .is_some_and(|it| it.scripts.is_aborted.get() || it.scripts.stop_reason.get().is_some())
     }
 }
