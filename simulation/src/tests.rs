@@ -1,5 +1,7 @@
 //! Directed scenarios. Each step waits for a condition, so none depends on the schedule of a seed.
 
+mod round_trips;
+
 use std::time::Duration;
 
 use quoris_shard::testing;
@@ -7,7 +9,7 @@ use quoris_topology::{Migration, Slot};
 
 use crate::bootstrap;
 use crate::harness::Harness;
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, STANDALONE_PORT};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 use crate::settings::NodeSettings;
@@ -22,7 +24,9 @@ fn start_cluster(spec: ClusterSpec) -> Harness {
         .build();
     let nodes = Nodes::start(&mut sim, spec, 1);
     for machine in nodes.machines() {
-        machine.settings.replace(NodeSettings::defaults());
+        let mut settings = NodeSettings::defaults();
+        settings.set("standalone-port", STANDALONE_PORT);
+        machine.settings.replace(settings);
     }
     let (hosts, harness) = (nodes.seeds().all(), Harness::new(sim, nodes));
     harness.spawn_admin_task(async move |_| {
