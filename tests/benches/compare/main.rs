@@ -21,6 +21,7 @@
 //! - `scripts`: expensive scripts on one node, and a job queue on three
 //! - `idle`: memory used by 10,000 connections
 //! - `standalone`: the standalone port, against the cluster port and against twemproxy
+//! - `zones`: latency against throughput with 1 ms between nodes, against `WAIT` and `WAITAOF`
 //! - `memory`: bytes per key and per element
 //! - `eviction`: behavior at `maxmemory`
 //! - `snapshots`: client latency during a snapshot
@@ -36,6 +37,7 @@
 mod blocking_latency;
 mod catch_up;
 mod collections;
+mod delay;
 mod eviction;
 mod failover;
 mod fan_out;
@@ -59,6 +61,7 @@ mod sustained;
 mod table;
 mod throughput;
 mod traces;
+mod zones;
 
 use anyhow::{Result, bail};
 
@@ -86,7 +89,7 @@ fn main() -> Result<()> {
         }
     }
     if suites.is_empty() {
-        let all = "throughput collections messages scripts idle standalone memory eviction \
+        let all = "throughput collections messages scripts idle standalone zones memory eviction \
                    snapshots catch-up migration failover features sustained scale idle-cluster";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
@@ -100,6 +103,7 @@ fn main() -> Result<()> {
             "scripts" => scripts::run(options)?,
             "idle" => idle::run()?,
             "standalone" => standalone::run(options)?,
+            "zones" => zones::run(options)?,
             "memory" => memory::run(options)?,
             "eviction" => eviction::run(options)?,
             "snapshots" => snapshots::run(options)?,

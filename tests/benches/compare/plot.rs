@@ -1,4 +1,6 @@
-//! Draws bar charts as SVG.
+//! Draws charts as SVG.
+
+use std::fmt::Write as _;
 
 pub const SERVER_NAMES: [&str; 3] = ["Quoris", "Redis", "Valkey"];
 const COLORS: [&str; 3] = ["#0072b2", "#d55e00", "#999999"];
@@ -17,14 +19,7 @@ pub fn relative_bars(cases: &[(String, [f64; 3])]) -> String {
     let relative = |rates: &[f64; 3]| rates.map(|rate| rate / rates[1].max(rates[2]));
     let ratio_max = cases.iter().flat_map(|(_, rates)| relative(rates)).fold(1.0, f64::max);
     let height = LEGEND_HEIGHT + cases.len() * GROUP_HEIGHT;
-    let mut svg = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" \
-         font-family=\"sans-serif\" font-size=\"12\">\n\
-         <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n"
-    );
-    for (index, (name, color)) in SERVER_NAMES.into_iter().zip(COLORS).enumerate() {
-        svg += &bar(LABEL_WIDTH + index * 90, 8, BAR_HEIGHT as f64, color, name);
-    }
+    let mut svg = canvas_with_legend(height, &SERVER_NAMES);
     for (index, (case, rates)) in cases.iter().enumerate() {
         let top = LEGEND_HEIGHT + index * GROUP_HEIGHT;
         svg += &text(8.0, top + BAR_HEIGHT, case);
@@ -34,6 +29,47 @@ pub fn relative_bars(cases: &[(String, [f64; 3])]) -> String {
         }
     }
     svg + "</svg>\n"
+}
+
+/// Draws one curve per server through its points of requests per second and milliseconds. Points of
+/// an overloaded server may lie above the chart.
+pub fn latency_curves(curves: &[Vec<(f64, f64)>]) -> String {
+    const LATENCY_MAX_MS: u32 = 10;
+    const RATE_STEP: usize = 4000;
+    let rate_max = curves.iter().flatten().map(|(rate, _)| *rate).fold(1.0, f64::max);
+    let x = |rate: f64| 60.0 + rate / rate_max * 620.0;
+    let y = |ms: f64| 290.0 - ms / f64::from(LATENCY_MAX_MS) * 250.0;
+    let mut svg = canvas_with_legend(335, &SERVER_NAMES[..curves.len()]);
+    for ms in (0..=LATENCY_MAX_MS).step_by(2).map(f64::from) {
+        svg += &line([(x(0.0), y(ms)), (x(rate_max), y(ms))], "#eeeeee");
+        svg += &text(12.0, y(ms) as usize - 6, &format!("{ms} ms"));
+    }
+    for rate in (0..rate_max as usize + RATE_STEP / 10).step_by(RATE_STEP) {
+        svg += &text(x(rate as f64) - 14.0, 296, &rate.to_string());
+    }
+    for (curve, color) in curves.iter().zip(COLORS) {
+        svg += &line(curve.iter().map(|(rate, ms)| (x(*rate), y(*ms))), color);
+    }
+    svg + &text(310.0, 316, "requests per second") + "</svg>\n"
+}
+
+fn canvas_with_legend(height: usize, names: &[&str]) -> String {
+    let mut svg = format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" \
+         font-family=\"sans-serif\" font-size=\"12\">\n\
+         <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n"
+    );
+    for (index, (name, color)) in names.iter().zip(COLORS).enumerate() {
+        svg += &bar(LABEL_WIDTH + index * 90, 8, BAR_HEIGHT as f64, color, name);
+    }
+    svg
+}
+
+fn line(points: impl IntoIterator<Item = (f64, f64)>, color: &str) -> String {
+    let mut svg =
+        format!("<polyline fill=\"none\" stroke=\"{color}\" stroke-width=\"2\" points=\"");
+    points.into_iter().for_each(|(x, y)| _ = write!(svg, "{x:.0},{y:.0} "));
+    svg + "\"/>\n"
 }
 
 /// A bar with its label on the right.

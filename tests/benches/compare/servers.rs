@@ -15,6 +15,8 @@ use quoris_tests::prerequisite::Product;
 use quoris_tests::wait;
 use tempfile::TempDir;
 
+use crate::delay;
+
 /// The persistence mode of a benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
@@ -124,18 +126,23 @@ pub fn redis_replicated(durability: Durability) -> Result<Server> {
 
 /// A server of `product` with two asynchronous replicas.
 pub fn peer_replicated(product: Product, durability: Durability) -> Result<Server> {
+    peer_in_zones(product, durability, None)
+}
+
+/// Like [`peer_replicated`], with a `round_trip` added between the master and its replicas.
+pub fn peer_in_zones(
+    product: Product,
+    durability: Durability,
+    round_trip: Option<Duration>,
+) -> Result<Server> {
     let (mut processes, mut dirs, mut ports) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..3 {
         let dir = TempDir::new()?;
         let port = free_port();
         let path = dir.path().to_str().context("path")?.to_owned();
-        processes.push(peer_process(
-            (product, durability),
-            port,
-            &path,
-            ports.first().copied(),
-            false,
-        )?);
+        let relay = |master: &u16| round_trip.map_or(Ok(*master), |it| delay::relay(*master, it));
+        let master_port = ports.first().map(relay).transpose()?;
+        processes.push(peer_process((product, durability), port, &path, master_port, false)?);
         ports.push(port);
         dirs.push(dir);
     }
@@ -189,7 +196,23 @@ pub fn quoris_unpinned(durability: Durability) -> Server {
 
 /// A shard of three Quoris nodes; requests go to its leader.
 pub fn quoris_replicated(durability: Durability) -> Server {
-    let cluster = Cluster::start(1, 3, &quoris_arguments(durability));
+    leader_of(Cluster::start(1, 3, &quoris_arguments(durability)))
+}
+
+/// Like [`quoris_replicated`], with a `round_trip` added between any two nodes.
+pub fn quoris_in_zones(durability: Durability, round_trip: Duration) -> Result<Server> {
+    let start = |_| {
+        let mut node = Node::prepare(&[], &[]);
+        let port = delay::relay(node.bus_port(), round_trip)?.to_string();
+        let announcement = ["--cluster-announce-bus-port", &port];
+        node.set_arguments(&[quoris_arguments(durability), announcement].concat());
+        node.restart();
+        Ok(node)
+    };
+    Ok(leader_of(Cluster::bootstrap(1, (0..3).map(start).collect::<Result<_>>()?)))
+}
+
+fn leader_of(cluster: Cluster) -> Server {
     let leader = cluster.leaders()[0];
     let mut nodes = cluster.nodes;
     // The first process is the one whose CPU time is reported.
