@@ -1,10 +1,12 @@
-//! Per-follower state from append replies: reply time, apply backlog and acknowledgment order.
+//! Per-follower state from append replies: round trips, apply backlog and acknowledgment order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quoris_types::{LogIndex, RaftId};
+
+use crate::round_trip::{RoundTrip, RoundTripEstimator};
 
 /// Shared by the append streams of a group. Raft's safety does not depend on it.
 #[derive(Clone, Debug, Default)]
@@ -13,17 +15,20 @@ pub(crate) struct Followers(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     voters: BTreeSet<RaftId>,
-    replies: BTreeMap<RaftId, LatestReply>,
+    replies: BTreeMap<RaftId, Replies>,
     /// The last index that each other voter has acknowledged.
     matched: BTreeMap<RaftId, LogIndex>,
+    /// The follower that most recently counted toward a quorum.
+    last_needed: Option<RaftId>,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LatestReply {
-    /// The leader's boot time.
-    pub(crate) received_at: Duration,
+#[derive(Debug, Default)]
+struct Replies {
+    /// The leader's boot time at the latest reply.
+    received_at: Duration,
     /// See [`crate::apply_backlog`].
-    pub(crate) has_apply_backlog: bool,
+    has_apply_backlog: bool,
+    round_trips: RoundTripEstimator,
 }
 
 impl Followers {
@@ -32,10 +37,19 @@ impl Followers {
         let mut state = self.state();
         state.voters.clone_from(voters);
         state.matched.clear();
+        state.last_needed = None;
     }
 
-    pub(crate) fn record_reply(&self, follower: RaftId, reply: LatestReply) {
-        self.state().replies.insert(follower, reply);
+    pub(crate) fn record_reply(
+        &self,
+        follower: RaftId,
+        sample: RoundTrip,
+        has_apply_backlog: bool,
+    ) {
+        let mut state = self.state();
+        let replies = state.replies.entry(follower).or_default();
+        (replies.received_at, replies.has_apply_backlog) = (sample.received_at, has_apply_backlog);
+        replies.round_trips.record(sample);
     }
 
     /// Records that `follower` has acknowledged the log through `index`. Returns whether the quorum
@@ -47,7 +61,18 @@ impl Followers {
         }
         state.matched.insert(follower, index);
         let acknowledged = state.matched.values().filter(|matched| **matched >= index).count();
-        acknowledged <= state.voters.len() / 2
+        let is_needed = acknowledged <= state.voters.len() / 2;
+        if is_needed {
+            state.last_needed = Some(follower);
+        }
+        is_needed
+    }
+
+    /// The [pipeline depth](crate::round_trip) of the follower that commits wait for.
+    pub(crate) fn pipeline_depth(&self) -> usize {
+        let state = self.state();
+        let replies = state.last_needed.and_then(|follower| state.replies.get(&follower));
+        replies.map_or(1, |replies| replies.round_trips.pipeline_depth())
     }
 
     pub(crate) fn has_apply_backlog(&self, follower: RaftId) -> bool {

@@ -131,6 +131,7 @@ mod options;
 mod outcome;
 mod raft_state;
 mod resume;
+mod round_trip;
 mod runtime;
 mod service;
 mod snapshot_status;

@@ -124,6 +124,12 @@ impl GroupHandle {
         self.0.lease.leader_term()
     }
 
+    /// How many proposals can be in flight without delaying each other. It exceeds 1 if commits
+    /// spend a large part of their time on the network.
+    pub fn pipeline_depth(&self) -> usize {
+        self.0.followers.pipeline_depth()
+    }
+
     pub fn has_other_voters(&self) -> bool {
         self.0.raft_state.borrow().voters.iter().any(|voter| *voter != self.0.me)
     }

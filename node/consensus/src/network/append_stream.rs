@@ -28,8 +28,9 @@ use tonic::{Response, Status, Streaming};
 use super::chunking;
 use crate::clock::{ClockSample, FollowerClocks, NodeClock};
 use crate::codec::{self, MalformedMessage};
-use crate::followers::{Followers, LatestReply};
+use crate::followers::Followers;
 use crate::lease::{Grant, Lease};
+use crate::round_trip::RoundTrip;
 use crate::types::TypeConfig;
 
 /// Maximum number of requests in flight.
@@ -73,7 +74,7 @@ pub(crate) struct AckRecorder {
 
 impl AckRecorder {
     fn record(&self, follower: RaftId, request: &InFlight, reply: &wire::AppendReply) {
-        let InFlight { term, sent_at, .. } = *request;
+        let InFlight { term, sent_at, has_entries, .. } = *request;
         if let Some(wire::append_reply::Result::Matched(_)) = reply.result {
             let timeout = Duration::from_millis(reply.lease_ms.into());
             self.lease.record_grant(Grant { follower, term, sent_at, timeout }, &self.timing);
@@ -82,7 +83,9 @@ impl AckRecorder {
         let received_at = self.clock.boot_time();
         debug_assert!(sent_at <= received_at, "the boot clock, which times leases, went backward");
         self.follower_clocks.record(follower, ClockSample { unix_ms, sent_at, received_at });
-        self.followers.record_reply(follower, LatestReply { received_at, has_apply_backlog });
+        let ack_delay = Duration::from_micros(reply.ack_delay_us);
+        let round_trip = RoundTrip { sent_at, received_at, ack_delay, has_entries };
+        self.followers.record_reply(follower, round_trip, has_apply_backlog);
     }
 
     /// Whether `member` is a learner that has replied too recently to need a heartbeat.
@@ -106,6 +109,7 @@ struct InFlight {
     term: Term,
     /// The leader's boot time when it sent the request.
     sent_at: Duration,
+    has_entries: bool,
     /// The request only obtains the first reply, and is unknown to openraft.
     is_probe: bool,
 }
@@ -175,8 +179,14 @@ impl AppendStream {
             request.view = view();
         }
         let bytes = request.encoded_len();
-        let in_flight =
-            InFlight { session: self.session, bytes, term: Term(term), sent_at, is_probe: false };
+        let in_flight = InFlight {
+            session: self.session,
+            bytes,
+            term: Term(term),
+            sent_at,
+            has_entries: !request.entries.is_empty(),
+            is_probe: false,
+        };
         if self.has_replied || self.in_flight_bytes + bytes <= self.initial_window_bytes {
             self.enqueue(request)?;
         } else {

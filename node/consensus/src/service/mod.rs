@@ -5,6 +5,7 @@ mod registry;
 mod snapshot_receiver;
 
 use std::io;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
@@ -66,8 +67,11 @@ impl Raft for RaftService {
             .await?;
         let messages = stream::once(async { Ok(first) }).chain(inbound);
         let (follower, unregistered) = (member.clone(), member.unregistered.clone());
+        // Holds one element per unanswered request.
+        let (arrival_sender, arrivals) = mpsc::channel();
         let requests = chunking::reassemble(messages).map(move |request| {
             let now = Instant::now();
+            let _ = arrival_sender.send(now);
             let request = request?;
             let is_resume_finished = request.is_resume_finished;
             let request = decode_append_request(request)?;
@@ -109,7 +113,9 @@ impl Raft for RaftService {
             let mut committed_entries = committed.map_or(0, |last| last.index + 1);
             for await result in results {
                 let result = result.map_err(group_stopped)?;
-                yield encode_append_reply(&result, &follower, std::mem::take(&mut committed_entries));
+                let ack_delay = arrivals.try_recv().map(|at| at.elapsed()).unwrap_or_default();
+                let committed_entries = std::mem::take(&mut committed_entries);
+                yield encode_append_reply(&result, &follower, committed_entries, ack_delay);
             }
         };
         let replies = replies
@@ -418,6 +424,7 @@ fn encode_append_reply(
     result: &StreamAppendResult<TypeConfig>,
     member: &Member,
     committed_entries: u64,
+    ack_delay: Duration,
 ) -> wire::AppendReply {
     use wire::append_reply::{Matched, Result as Outcome};
     let outcome = match result {
@@ -432,6 +439,7 @@ fn encode_append_reply(
         lease_ms: u32::try_from(member.lease_duration.as_millis()).unwrap_or(u32::MAX),
         unix_ms: member.clock.unix_ms(),
         committed_entries,
+        ack_delay_us: ack_delay.as_micros() as u64,
         has_apply_backlog: !member.election_gate.has_usable_state()
             || member.disk_health.is_hung()
             || member.apply_backlog.exists(|index| member.applied.has_applied(index)),

@@ -10,7 +10,8 @@
 //! This repeats indefinitely and costs twice as much as a single batch with all clients. Therefore,
 //! as with the commit delay of other databases, a batch
 //!
-//! - is not proposed while another one is in flight, and
+//! - is not proposed while the pipeline is full, which takes one batch in flight unless the network
+//!   is slow ([`quoris_consensus::GroupHandle::pipeline_depth`]), and
 //! - then lingers for as many clients as have just received replies, as long as they keep
 //!   arriving.
 //!
@@ -45,7 +46,7 @@ const BACKOFF_BATCHES_MAX: u32 = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     Propose,
-    /// Keep it open until the batch in flight has been applied.
+    /// Keep it open until a batch in flight has been applied.
     Defer,
     /// Keep it open and poll the sockets once more.
     Linger,
@@ -58,7 +59,7 @@ pub(crate) struct BatchLoad {
     pub(crate) clients: usize,
     /// Payload size of the open batch.
     pub(crate) bytes: usize,
-    /// Number of clients in batches in flight; `None` if no batch is in flight.
+    /// Number of clients in batches in flight; `None` unless they fill the pipeline.
     pub(crate) in_flight_clients: Option<usize>,
 }
 

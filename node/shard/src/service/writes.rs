@@ -159,9 +159,12 @@ impl<F: Frontend> Service<F> {
         open_batch.received_at.get_or_insert_with(Instant::now);
         let fsync_always = self.frontend().options().syncs_every_batch;
         // Scripts cannot be executed before the batches in flight have been applied.
-        if (fsync_always || open_batch.has_scripts)
-            && pending.len() > 0
-            && bytes < LARGE_BATCH_BYTES
+        let is_pipeline_full = pending.len() > 0
+            && (open_batch.has_scripts
+                || pending.len() >= self.group.try_get().map_or(1, |group| group.pipeline_depth())
+                || self.scripts.is_running()
+                || pending.batches().any(|batch| batch.has_scripts));
+        if is_pipeline_full && (fsync_always || open_batch.has_scripts) && bytes < LARGE_BATCH_BYTES
         {
             return Decision::Defer;
         }
@@ -170,7 +173,7 @@ impl<F: Frontend> Service<F> {
             return Decision::Propose;
         }
         let count_clients = || pending.batches().map(|batch| batch.client_ranges.len()).sum();
-        let in_flight_clients = (pending.len() > 0).then(count_clients);
+        let in_flight_clients = is_pipeline_full.then(count_clients);
         self.group_commit.decide(&BatchLoad { clients, bytes, in_flight_clients }, Instant::now)
     }
 }
