@@ -2,6 +2,7 @@
 
 use quoris_tests::client::{query_text, text};
 use quoris_tests::proxy::MUTE;
+use quoris_tests::wait;
 
 use super::Shard;
 
@@ -48,18 +49,21 @@ fn change_of_one_user_does_not_affect_the_clients_of_others() {
 
 #[test]
 fn readers_of_a_large_entry_wait_for_the_memory_of_their_gateway() {
-    let shard = Shard::start(&["--cluster-node-timeout", "10000"]);
+    let shard = Shard::start(&["--cluster-node-timeout", "30000"]);
     let gateway = shard.cluster.nodes[shard.gateway].address();
     assert_eq!(query_text(gateway, "CONFIG SET maxmemory-clients 40mb"), "OK");
     let mut readers = [(); 12].map(|()| shard.connect());
     readers.iter_mut().for_each(|reader| reader.send("XREAD BLOCK 0 STREAMS stream $"));
     shard.wait_for_field("blocked_clients", 12);
     let value = "v".repeat(8_000_000);
+    let id = shard.connect().0.call(&["XADD", "stream", "1-1", "field", &value]).unwrap();
+    assert_eq!(text(&id), "1-1");
+    wait::until("replies have arrived", || (shard.field("blocked_clients") < 11).then_some(()));
+    // This leaves time for the others, which must not arrive yet.
+    std::thread::sleep(std::time::Duration::from_millis(500));
     std::thread::scope(|scope| {
         for reader in &mut readers {
             scope.spawn(|| assert!(reader.read(1).len() > value.len()));
         }
-        let id = shard.connect().0.call(&["XADD", "stream", "1-1", "field", &value]).unwrap();
-        assert_eq!(text(&id), "1-1");
     });
 }

@@ -206,10 +206,7 @@ impl Runner<'_> {
         let is_local = !has_checks && !transaction.needs_data() && !self.observes_data(transaction);
         // The leader checks watched keys only at the start of a request, and later commands must
         // see the effect of node commands such as `SELECT`.
-        let has_barrier = transaction.requests().any(|(kind, it)| {
-            kind == ItemKind::Node
-                && !self.gateway.registry.entry(it.command_index).runs_at_delivery()
-        });
+        let has_barrier = self.is_barrier(transaction);
         let may_follow =
             !(is_local || has_checks || has_barrier || client.borrow().keeps_watches());
         let pauses = (transaction.writes(), transaction.pauses_as_write);

@@ -21,9 +21,6 @@ use super::{RETRY_INTERVAL, advance};
 use crate::gateway::Gateway;
 use crate::session::{Kind, Session};
 
-/// Large responses wait this long for clients to read their output. After that they arrive anyway,
-/// and can close the largest clients.
-const FULL_TIMEOUT: Duration = Duration::from_secs(3);
 const FULL_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Follows the shards in the topology. Runs until dropped.
@@ -116,8 +113,11 @@ async fn run_stream(
     let epoch = open.epoch;
     let frames = frames.insert(connect(gateway, shard, leader, open).await?.fuse().boxed_local());
     let (mut reassembly, mut full_since, mut is_full) = (Reassembly::default(), None, false);
+    // Large responses wait this long for clients to read their output. After that they arrive anyway,
+    // and can close the largest clients.
+    let full_timeout = gateway.cluster.peers.timing().leaderless_timeout();
     loop {
-        let check_interval = if is_full { FULL_CHECK_INTERVAL } else { FULL_TIMEOUT };
+        let check_interval = if is_full { FULL_CHECK_INTERVAL } else { full_timeout };
         let frame = match full_since {
             None => Ok(frames.next().await),
             Some(_) => timeout(check_interval, frames.next()).await,
@@ -152,7 +152,7 @@ async fn run_stream(
         if needs_check || frame.flow.is_some() {
             let lacks_room = clients.is_filled_with_output(reassembly.bytes());
             full_since = lacks_room.then(|| full_since.unwrap_or_else(Instant::now));
-            is_full = full_since.is_some_and(|since| since.elapsed() < FULL_TIMEOUT);
+            is_full = full_since.is_some_and(|since| since.elapsed() < full_timeout);
             forwarder.borrow_mut().on_flow(epoch, frame.flow, is_full);
         }
     }
