@@ -37,7 +37,7 @@ impl Peers {
         frames: GatewayFrames,
     ) -> io::Result<LeaderFrames> {
         let mut client = self.forwarding_client(open.to, TrafficClass::Forwarding)?;
-        let first = wire::GatewayFrame { open: Some(open), messages: Vec::new() };
+        let first = wire::GatewayFrame { open: Some(open), messages: Vec::new(), flow: None };
         // The connection's task owns the request body, and stays open for as long as that does.
         let (open_guard, dropped) = oneshot::channel::<()>();
         let outbound = stream::iter([first]).chain(SendWrapper::new(frames)).take_until(dropped);
