@@ -1,12 +1,13 @@
 //! Compiles the `.proto` files in pure Rust, so that building does not require `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    const FILES: [&str; 5] = [
+    const FILES: [&str; 6] = [
         "proto/raft.proto",
         "proto/admin.proto",
         "proto/pubsub.proto",
         "proto/migration.proto",
         "proto/forwarding.proto",
+        "proto/gateway.proto",
     ];
     for file in FILES {
         println!("cargo::rerun-if-changed={file}");

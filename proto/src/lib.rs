@@ -51,3 +51,9 @@ pub mod forwarding {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
     tonic::include_proto!("quoris.forwarding.v1");
 }
+
+/// Calls about the clients and statistics of another node.
+pub mod gateway {
+    #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
+    tonic::include_proto!("quoris.gateway.v1");
+}

@@ -1,9 +1,9 @@
 //! The cluster bus: authenticated gRPC between the nodes of a cluster.
 //!
-//! [`Bus`] is a node's endpoint and [`Peers`] its client for all other nodes. They carry five
-//! services: Raft, administration, Pub/Sub, slot migration and forwarded commands. The crates above
-//! implement them as [`RaftHandler`], [`Admin`], [`PubSubHandler`], [`MigrationHandler`] and
-//! [`ForwardingHandler`].
+//! [`Bus`] is a node's endpoint and [`Peers`] its client for all other nodes. They carry six
+//! services: Raft, administration, Pub/Sub, slot migration, forwarded commands and calls between
+//! gateways. The crates above implement them as [`RaftHandler`], [`Admin`], [`PubSubHandler`],
+//! [`MigrationHandler`], [`ForwardingHandler`] and [`GatewayHandler`].
 //!
 //! Each [`TrafficClass`] has its own connection to a peer, so that bulk data never delays a
 //! heartbeat. Connections can be encrypted ([`BusTls`]). Every call carries the cluster [`Secret`]
@@ -32,9 +32,9 @@ pub use multiplexer::Multiplexer;
 pub use secret::Secret;
 pub use server::{
     Admin, Admission, Announcement, Bus, ChunkAckStream, ForwardingHandler, GatewayFrames,
-    InterestStream, LeaderFrames, MigrationChunkStream, MigrationHandler, ProposeError,
-    PubSubHandler, PublishStream, RaftHandler, TopologyCopy, TransferError, UNAUTHENTICATED_MAX,
-    wait_until_true,
+    GatewayHandler, InterestStream, LeaderFrames, MigrationChunkStream, MigrationHandler,
+    OutputStream, ProposeError, PubSubHandler, PublishStream, RaftHandler, TopologyCopy,
+    TransferError, UNAUTHENTICATED_MAX, wait_until_true,
 };
 pub use timing::Timing;
 pub use tls::{BusTls, Encryption};

@@ -132,7 +132,7 @@ impl Leaders {
 
     /// Returns a shard's voters according to the local Raft group or the shard's leader. Falls back
     /// to all members.
-    pub(crate) fn voters_of(&self, shard: &Shard) -> Vec<NodeId> {
+    pub fn voters_of(&self, shard: &Shard) -> Vec<NodeId> {
         let local_group = self.groups.shard_group().filter(|_| shard.id == self.view.shard_id());
         let voters = match local_group {
             Some(group) => Some(group.watch().borrow().voters.clone()),

@@ -85,7 +85,7 @@ impl ClusterView {
         self.is_formed.get()
     }
 
-    pub(crate) fn peer_ids(&self) -> Vec<NodeId> {
+    pub fn peer_ids(&self) -> Vec<NodeId> {
         let me = self.bootstrap_config.node_id();
         self.topology().nodes().map(|node| node.id).filter(|node| *node != me).collect()
     }

@@ -5,7 +5,8 @@ use std::rc::Rc;
 use quoris_engine::command::ReadHandler;
 use quoris_engine::spec::Spec;
 use quoris_engine::{Args, Command, Result, Run};
-use quoris_gateway::session::Session;
+pub use quoris_gateway::registry::Scope;
+use quoris_gateway::session::{Origin, Session};
 use quoris_gateway::{Gateway, Outcome};
 use quoris_resp::Writer;
 
@@ -21,6 +22,16 @@ pub struct NodeCx<'a> {
 }
 
 impl NodeCx<'_> {
+    /// Whether the client uses the standalone port of a cluster with other nodes.
+    pub(crate) fn spans_nodes(&self) -> bool {
+        self.session.is_standalone() && !self.gateway.cluster.view.is_single_node()
+    }
+
+    /// Whether the reply of a command for [all nodes](Scope::AllNodes) is the input of its merge rule.
+    pub(crate) fn is_merged(&self) -> bool {
+        self.spans_nodes() || matches!(self.session.origin, Origin::Peer)
+    }
+
     /// Parks the connection while `run` completes the command. Unless it fails, it must call
     /// [`reply`](Self::reply).
     pub(crate) fn defer(
@@ -58,6 +69,23 @@ pub(crate) enum AnyHandler {
     Infallible(InfallibleHandler),
 }
 
+impl AnyHandler {
+    pub(crate) fn run(
+        self,
+        cx: &mut NodeCx<'_>,
+        args: Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Result<Outcome> {
+        match self {
+            AnyHandler::General(run) => run(cx, args, reply),
+            AnyHandler::Infallible(run) => {
+                run(cx, args, reply);
+                Ok(Outcome::Done)
+            }
+        }
+    }
+}
+
 /// A command that runs in the node, outside the engine.
 #[derive(Clone, Copy)]
 pub struct NodeCommand {
@@ -68,23 +96,23 @@ pub struct NodeCommand {
 /// The implementation of a [`NodeCommand`].
 #[derive(Clone, Copy)]
 pub(crate) enum Handlers {
-    One(AnyHandler),
+    One(Scope, AnyHandler),
     /// The engine runs it.
     Engine,
     /// The subcommands, and the handler for a call without a subcommand.
-    Container(&'static [NodeCommand], Option<Handler>),
+    Container(&'static [NodeCommand], Option<(Scope, Handler)>),
 }
 
 impl NodeCommand {
     /// A command without subcommands.
-    pub const fn new(spec: Spec, run: Handler) -> Self {
-        let handlers = Handlers::One(AnyHandler::General(run));
+    pub const fn new(scope: Scope, spec: Spec, run: Handler) -> Self {
+        let handlers = Handlers::One(scope, AnyHandler::General(run));
         NodeCommand { command: Command { spec, run: Run::Node }, handlers }
     }
 
     /// A command without subcommands that neither fails nor waits.
-    pub const fn infallible(spec: Spec, run: InfallibleHandler) -> Self {
-        let handlers = Handlers::One(AnyHandler::Infallible(run));
+    pub const fn infallible(scope: Scope, spec: Spec, run: InfallibleHandler) -> Self {
+        let handlers = Handlers::One(scope, AnyHandler::Infallible(run));
         NodeCommand { command: Command { spec, run: Run::Node }, handlers }
     }
 
@@ -103,9 +131,9 @@ impl NodeCommand {
 
     /// Sets the handler for a container that is called without a subcommand.
     #[must_use]
-    pub const fn with_default_handler(mut self, run: Handler) -> Self {
+    pub const fn with_default_handler(mut self, scope: Scope, run: Handler) -> Self {
         if let Handlers::Container(_, default_handler) = &mut self.handlers {
-            *default_handler = Some(run);
+            *default_handler = Some((scope, run));
             self.command.spec.arity = -1;
         }
         self

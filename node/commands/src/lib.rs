@@ -9,15 +9,18 @@
 //! |---|---|
 //! | [`handlers`] | declarations and handlers, one file per command group |
 //! | [`admin`] | metrics and health for the admin port |
+//! | `all_nodes` | runs a command of the standalone port on every node |
 //! | `background` | periodic tasks |
 //! | [`settings`] | translates directives into the options of other crates |
 
 pub mod admin;
+mod all_nodes;
 mod background;
 mod configured_users;
 pub mod declare;
 pub mod handlers;
 mod lifecycle;
+mod peer_reports;
 mod saves;
 mod server;
 pub mod settings;

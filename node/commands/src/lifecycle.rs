@@ -25,6 +25,7 @@ use crate::background::{
     archive, cron, defrag, fencing, samples, saves, storage_faults, user_edits,
 };
 use crate::configured_users::ConfiguredUsers;
+use crate::peer_reports::PeerReports;
 use crate::saves::Saves;
 use crate::server::{Defrag, Server, Storage};
 use crate::table;
@@ -141,6 +142,7 @@ impl Server {
                 listeners,
                 dial,
                 defrag: Defrag::default(),
+                peer_reports: PeerReports::default(),
                 handlers,
                 stop,
             }

@@ -5,21 +5,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quoris_cluster::Identity;
-use quoris_engine::{Args, Result};
 use quoris_env::event_log::EventLog;
 use quoris_env::{Entropy, Exit, Offload, StopHandle};
-use quoris_gateway::session::Session;
-use quoris_gateway::{Gateway, Listeners, NodeCommands, Outcome};
+use quoris_gateway::{Gateway, Listeners};
 use quoris_interop::Dial;
 use quoris_interop::psync::Psync;
 use quoris_interop::upstream::Upstream;
-use quoris_resp::Writer;
 use quoris_shard::Shard;
 use quoris_storage::{Disk, Meta};
 use tokio::sync::watch;
 
 use crate::configured_users::ConfiguredUsers;
-use crate::declare::{AnyHandler, NodeCx};
+use crate::declare::AnyHandler;
+use crate::peer_reports::PeerReports;
 use crate::saves::Saves;
 
 /// The parts of a node that `INFO`, `CONFIG`, `CLUSTER` and the other server commands inspect and
@@ -41,6 +39,7 @@ pub struct Server {
     pub(crate) psync: Rc<Psync>,
     pub(crate) upstream: Rc<Upstream>,
     pub(crate) defrag: Defrag,
+    pub(crate) peer_reports: PeerReports,
     /// Indexed like the gateway's registry.
     pub(crate) handlers: Vec<Option<AnyHandler>>,
     pub(crate) stop: StopHandle,
@@ -78,24 +77,5 @@ impl Server {
     /// Returns a receiver that holds the exit reason once a stop has been requested.
     pub fn stopped(&self) -> watch::Receiver<Option<Exit>> {
         self.stop.subscribe()
-    }
-}
-
-impl NodeCommands for Server {
-    fn run(
-        self: Rc<Self>,
-        command_index: u16,
-        session: &Rc<Session>,
-        args: Args<'_>,
-        reply: &mut Writer<'_>,
-    ) -> Result<Outcome> {
-        let cx = &mut NodeCx { server: &self, gateway: &self.gateway, session };
-        match self.handlers[usize::from(command_index)].expect("the command has a handler") {
-            AnyHandler::General(run) => run(cx, args, reply),
-            AnyHandler::Infallible(run) => {
-                run(cx, args, reply);
-                Ok(Outcome::Done)
-            }
-        }
     }
 }

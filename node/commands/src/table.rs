@@ -1,17 +1,22 @@
-//! Builds the gateway's command table, and the handlers of its entries, from the declarations.
+//! Builds the gateway's command table, and runs the handlers of its entries.
 
 use std::rc::Rc;
 
-use quoris_engine::Engine;
+use futures::future::LocalBoxFuture;
+use quoris_engine::{Args, Engine, Result};
 use quoris_gateway::registry::Registry;
-use quoris_gateway::standalone_script_hooks;
+use quoris_gateway::session::Session;
+use quoris_gateway::{NodeCommands, Outcome, node_error, standalone_script_hooks};
+use quoris_resp::Writer;
 use quoris_script::LuaHost;
 use quoris_shard_api::CommandInfo;
 
-use crate::declare::{AnyHandler, Handlers, NodeCommand};
+use crate::all_nodes;
+use crate::declare::{AnyHandler, Handlers, NodeCommand, NodeCx, Scope};
 use crate::handlers::FAMILIES;
 use crate::handlers::function::cluster_wide_handler;
 use crate::handlers::script::NODE_SUBCOMMANDS;
+use crate::server::Server;
 
 /// Returns the table of all commands, and the node's handler for each of its entries.
 pub(crate) fn build() -> (Registry, Vec<Option<AnyHandler>>) {
@@ -19,9 +24,9 @@ pub(crate) fn build() -> (Registry, Vec<Option<AnyHandler>>) {
         .map(|node| (&node.command, matches!(node.handlers, Handlers::Container(_, Some(_)))));
     let mut handlers = Vec::new();
     let registry = Registry::new(commands, |info| {
-        let handler = find_handler(info);
+        let (scope, handler) = find_handler(info).unzip();
         handlers.push(handler);
-        handler.is_some()
+        scope
     });
     (registry, handlers)
 }
@@ -63,30 +68,66 @@ fn node_commands() -> impl Iterator<Item = &'static NodeCommand> {
 }
 
 /// Returns the node's handler for a command or subcommand, or `None` if only the engine runs it.
-fn find_handler(info: &CommandInfo) -> Option<AnyHandler> {
+fn find_handler(info: &CommandInfo) -> Option<(Scope, AnyHandler)> {
     let (container, name) = (info.container, info.command.spec.name);
     let top_level = container.unwrap_or(name);
     let Some(mut node) = node_commands().find(|node| node.command.spec.name == top_level) else {
         let listed =
             NODE_SUBCOMMANDS.iter().find(|listed| (Some(listed.0), listed.1) == (container, name));
-        return listed
-            .map(|(.., handler)| *handler)
-            .or_else(|| cluster_wide_handler(container, name))
-            .map(AnyHandler::General);
+        let (scope, handler) = match listed {
+            Some(&(.., scope, handler)) => (scope, handler),
+            None => (Scope::ClusterSetting, cluster_wide_handler(container, name)?),
+        };
+        return Some((scope, AnyHandler::General(handler)));
     };
     if let (Handlers::Container(subcommands, _), Some(_)) = (node.handlers, container) {
         node = subcommands.iter().find(|subcommand| subcommand.command.spec.name == name)?;
     }
     match node.handlers {
-        Handlers::One(handler) => Some(handler),
-        Handlers::Container(_, default_handler) => default_handler.map(AnyHandler::General),
+        Handlers::One(scope, handler) => Some((scope, handler)),
+        Handlers::Container(_, default_handler) => {
+            default_handler.map(|(scope, run)| (scope, AnyHandler::General(run)))
+        }
         Handlers::Engine => None,
+    }
+}
+
+impl NodeCommands for Server {
+    fn run(
+        self: Rc<Self>,
+        command_index: u16,
+        session: &Rc<Session>,
+        args: Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Result<Outcome> {
+        let cx = &mut NodeCx { server: &self, gateway: &self.gateway, session };
+        let handler = self.handlers[usize::from(command_index)].expect("the command has a handler");
+        match self.gateway.registry.entry(command_index).scope {
+            Scope::Refused if session.is_standalone() => Err(node_error::CLUSTER_DISABLED),
+            Scope::AllNodes(merge) if cx.spans_nodes() => {
+                all_nodes::run(cx, command_index, handler, merge, args)
+            }
+            _ => handler.run(cx, args, reply),
+        }
+    }
+
+    fn prepare_for_exec(
+        self: Rc<Self>,
+        command_index: u16,
+    ) -> Option<LocalBoxFuture<'static, Result>> {
+        let entry = self.gateway.registry.entry(command_index);
+        if (entry.container, entry.command.spec.name) != (None, "info") {
+            return None;
+        }
+        Some(Box::pin(async move {
+            self.peer_reports.refresh(&self.gateway).await;
+            Ok(())
+        }))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quoris_engine::Args;
     use quoris_resp::split_words;
 
     use super::*;

@@ -74,6 +74,7 @@ impl Machine {
                 pubsub: Some(Rc::new(EchoPubSub)),
                 migrations: None,
                 forwarding: None,
+                gateway: None,
                 peers: bus_peers,
                 admission: Admission::new(timing, quoris_bus::UNAUTHENTICATED_MAX),
             };

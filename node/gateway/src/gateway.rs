@@ -8,6 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
+use futures::future::LocalBoxFuture;
 use quoris_cluster::{Cluster, GatewayConditions, Route, Verdict};
 use quoris_config::{Config, MaxMemoryPolicy};
 use quoris_engine::scripting::ScriptHooks;
@@ -38,7 +39,7 @@ use crate::socket::Ports;
 use crate::stats::Stats;
 use crate::tasks::Tasks;
 use crate::tls::Tls;
-use crate::tracking::Tracking;
+use crate::tracking::{Redirects, Tracking};
 use crate::users::AclTable;
 
 /// The components that serve a node's clients. Each holds the components that it needs; only
@@ -153,6 +154,8 @@ impl Gateway {
             + forwarded
             + self.pubsub.relay_bytes()
             + self.tracking.memory_bytes()
+            + self.tracking.redirects.bytes()
+            + self.instruments.monitor_feed_bytes()
     }
 
     /// Creates the gateway. `new_service` creates the shard's service with this gateway as its
@@ -222,7 +225,12 @@ impl Gateway {
                     redis_replicas.clone(),
                     limits.buffers.pubsub_queue_bytes,
                 )),
-                tracking: Tracking::new(config.clone(), clients.clone(), service.clone()),
+                tracking: Tracking::new(
+                    config.clone(),
+                    clients.clone(),
+                    service.clone(),
+                    Redirects::new(clients.clone(), cluster.clone(), tasks.clone()),
+                ),
                 forwarder,
                 inbound_streams: RefCell::default(),
                 sentinel_master: Cell::default(),
@@ -248,6 +256,9 @@ impl Gateway {
                 read_seed: Cell::new(read_seed),
             }
         });
+        if !gateway.cluster.view.is_single_node() || gateway.ports.get().main_standalone() != 0 {
+            gateway.clients.randomize_ids(gateway.cluster.peers.next_seed());
+        }
         gateway.configure_requests(&gateway.config.borrow());
         gateway.acl.apply_replicated(&gateway.cluster.view.topology());
         gateway
@@ -274,9 +285,24 @@ impl Gateway {
         let Some(commands) = self.node_commands.upgrade() else { return Ok(Outcome::Close) };
         let outcome = commands.run(entry.command_index, session, args, reply);
         if session.standalone().is_some() && entry.changes_client_settings() {
-            self.forwarder.on_settings_changed(session);
+            self.on_client_settings_changed(session);
         }
         outcome
+    }
+
+    /// Sends the settings of a standalone client to its proxies.
+    pub fn on_client_settings_changed(&self, session: &Rc<Session>) {
+        self.forwarder.on_settings_changed(session);
+    }
+
+    /// See [`NodeCommands::prepare_for_exec`].
+    pub(crate) fn prepare_for_exec(
+        &self,
+        session: &Session,
+        entry: &CommandEntry,
+    ) -> Option<LocalBoxFuture<'static, Result>> {
+        session.standalone().filter(|_| entry.has_handler)?;
+        self.node_commands.upgrade()?.prepare_for_exec(entry.command_index)
     }
 
     /// Reports an executed command to the instrumentation, client tracking and `keymiss`
@@ -421,6 +447,7 @@ impl Gateway {
         session.async_command.take();
         self.pubsub.hub.unsubscribe_all(session);
         self.tracking.stop(session);
+        self.instruments.remove_monitor(session);
         self.discard_transaction(session);
         self.service.cancel_blocking(session.id);
         self.forwarder.on_disconnect(session);

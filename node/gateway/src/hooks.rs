@@ -39,6 +39,13 @@ pub trait NodeCommands {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result<Outcome>;
+
+    /// A standalone client queues this command, which cannot wait for other nodes inside `EXEC`.
+    /// Returns a future that fetches what it needs from them, and sends no reply.
+    fn prepare_for_exec(
+        self: Rc<Self>,
+        command_index: u16,
+    ) -> Option<LocalBoxFuture<'static, Result>>;
 }
 
 /// Serves the replication stream to the Redis replicas of this node.

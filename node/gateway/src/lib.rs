@@ -40,7 +40,7 @@
 //! components     acl, notifications, tracking, pubsub, observe, parking, forwarder
 //! clients        clients, session, unauthenticated
 //! values         registry, routing, users, stats, trace, socket, tls, node_error, outbox,
-//!                split, cross_slot
+//!                split, cross_slot, remote
 //! ```
 //!
 //! The gateway reaches its shard only through [`Gateway::service`], so it has no access to a
@@ -72,6 +72,7 @@ mod proxy;
 pub mod pubsub;
 pub mod registry;
 mod release;
+pub mod remote;
 mod replies;
 mod routing;
 mod scripts;

@@ -13,6 +13,8 @@ use quoris_shard_api::CommandInfo;
 use quoris_topology::{ShardId, Topology};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::registry::{CommandEntry, Scope, ShardMerge};
+
 /// The next part of a command.
 pub(crate) struct Part {
     pub(crate) shard: ShardId,
@@ -92,26 +94,28 @@ impl Split {
 
     /// Splits a command without keys. Returns `None` unless it concerns all shards and can be
     /// split. `RANDOMKEY` starts at a slot that depends on `seed`.
-    pub(crate) fn keyless(entry: &CommandInfo, args: &Args<'_>, seed: u64) -> Option<Self> {
+    pub(crate) fn keyless(entry: &CommandEntry, args: &Args<'_>, seed: u64) -> Option<Self> {
+        let (Scope::AllSlots(rule) | Scope::AllShards(rule)) = entry.scope else { return None };
         let slots =
             |first| Coverage::Slots { first, remaining: SlotSet::all(), part: SlotSet::default() };
-        let shards = || Coverage::Shards { done: Vec::new(), part: None };
-        let (coverage, merge) = match (entry.container, entry.command.spec.name) {
-            (None, "dbsize") => (slots(0), Merge::Sum(0)),
-            (None, "keys") => (slots(0), Merge::Concatenate(0, Vec::new())),
-            (None, "randomkey") => (slots(slot_of_cursor(seed).number()), Merge::FirstNotNull),
-            (None, "flushdb" | "flushall") => (slots(0), Merge::Last),
-            (None, "scan") => {
+        let coverage = match (entry.scope, rule) {
+            (Scope::AllShards(_), _) => Coverage::Shards { done: Vec::new(), part: None },
+            (_, ShardMerge::FirstNotNull) => slots(slot_of_cursor(seed).number()),
+            (_, ShardMerge::Cursor) => {
                 // The shard rejects a malformed cursor.
-                let first = slot_of_cursor(parse_cursor(&args[1]).unwrap_or(0));
-                (Coverage::Cursor { first, last: first }, Merge::Last)
+                let cursor = parse_cursor(&args[1 + usize::from(entry.container.is_some())]);
+                let first = slot_of_cursor(cursor.unwrap_or(0));
+                Coverage::Cursor { first, last: first }
             }
-            (Some("script"), "exists") => (shards(), Merge::All(vec![true; args.len() - 2])),
-            (Some("script"), "load" | "flush") | (None, "quoris.setting") => {
-                (shards(), Merge::Last)
-            }
-            (Some("script" | "function"), "kill") => (shards(), Merge::FirstSuccess),
-            _ => return None,
+            _ => slots(0),
+        };
+        let merge = match rule {
+            ShardMerge::Sum => Merge::Sum(0),
+            ShardMerge::Concatenate => Merge::Concatenate(0, Vec::new()),
+            ShardMerge::FirstNotNull => Merge::FirstNotNull,
+            ShardMerge::AllSucceeded | ShardMerge::Cursor => Merge::Last,
+            ShardMerge::OneSucceeded => Merge::FirstSuccess,
+            ShardMerge::LogicalAnd => Merge::All(vec![true; args.len() - 2]),
         };
         Some(Split::new(coverage, merge))
     }

@@ -34,7 +34,7 @@ impl Tasks {
     }
 
     /// Like [`Tasks::spawn`], for a handler of the cluster bus, which cannot spawn local tasks.
-    pub(crate) fn spawn_later(&self, task: impl Future<Output = ()> + 'static) {
+    pub fn spawn_later(&self, task: impl Future<Output = ()> + 'static) {
         if self.running.borrow().is_some() {
             self.queued.borrow_mut().push(Box::pin(task));
             self.task_queued.notify_one();

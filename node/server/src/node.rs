@@ -134,6 +134,7 @@ impl Node {
             admin: Rc::new(ClusterAdmin(Rc::clone(&cluster))),
             pubsub: Some(server.gateway.pubsub_handler()),
             forwarding: Some(server.gateway.forwarding_handler()),
+            gateway: Some(server.gateway.call_handler()),
             migrations: Some(Rc::new(ShardMigrationHandler(Rc::downgrade(&shard)))),
             peers: group_env.peers.clone(),
             admission: admission.clone(),

@@ -284,7 +284,7 @@ impl TestShard {
             apply_monitor: ApplyMonitor::open(&*env.disk, env.data.path()).expect("it is new"),
         });
         let (node, registry) =
-            (Rc::new(TestNode::default()), Registry::new(std::iter::empty(), |_| false));
+            (Rc::new(TestNode::default()), Registry::new(std::iter::empty(), |_| None));
         shard.set_host(Rc::downgrade(&node) as Weak<dyn Host>);
         let commands = CommandSet {
             commands: registry.entries().iter().map(|entry| **entry).collect(),

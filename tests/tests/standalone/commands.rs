@@ -171,7 +171,9 @@ fn subscription_takes_effect_before_a_stalled_node_has_acknowledged_it() {
     shard.cluster.nodes[3 - shard.leader - shard.gateway].signal("-STOP");
     subscriber.send("SUBSCRIBE result");
     wait::until("the command has run", || {
-        publisher.call("CLIENT LIST").contains("cmd=subscribe").then_some(())
+        query_text(shard.cluster.nodes[shard.gateway].address(), "CLIENT LIST")
+            .contains("cmd=subscribe")
+            .then_some(())
     });
     assert_eq!(publisher.call("PUBLISH result done"), "1");
     assert_eq!(subscriber.read(2), "[subscribe result 1]; [message result done]");

@@ -13,6 +13,7 @@ use quoris_tests::node::Node;
 use quoris_tests::ports::{free_port, free_port_range};
 use quoris_tests::prerequisite::{seaweedfs, skip};
 use quoris_tests::program::{Program, javascript, python};
+use quoris_tests::subprocess::{run, run_command};
 use quoris_tests::{http, wait};
 use tempfile::TempDir;
 
@@ -128,18 +129,26 @@ fn frameworks_see_no_error_while_their_colocated_database_migrates() {
     }
 }
 
-/// Commands that were in flight on a failed gateway have an unknown outcome, so jobs may fail or run
-/// twice.
-#[test]
-fn frameworks_continue_behind_haproxy_after_each_gateway_fails() {
-    if !is_installed("haproxy", "-v") {
-        return;
-    }
+/// Three nodes behind the load balancer of the manual, which listens on `port`.
+struct Balanced {
+    cluster: Cluster,
+    port: u16,
+    admin_ports: [u16; 3],
+    haproxy: Program,
+}
+
+fn wait_until_ready(admin_port: u16) {
+    wait::until("the gateway is ready", || {
+        http::get(admin_port, "/readyz/standalone", "").starts_with("HTTP/1.1 200").then_some(())
+    });
+}
+
+fn start_behind_haproxy(shards: usize) -> Balanced {
     let (port, admin_ports) = (free_port(), [(); 3].map(|()| free_port()));
     let start = |admin: u16| {
         Node::start_gateway(&[&ARGUMENTS[..], &["--admin-port", &admin.to_string()]].concat())
     };
-    let mut cluster = Cluster::bootstrap(1, admin_ports.map(start).into());
+    let cluster = Cluster::bootstrap(shards, admin_ports.map(start).into());
     let recipe = std::fs::read_to_string(root().join("deploy/haproxy.cfg"));
     let mut config = recipe
         .expect("the file exists")
@@ -149,29 +158,98 @@ fn frameworks_continue_behind_haproxy_after_each_gateway_fails() {
         config =
             config.replace(&format!("\"${{QUORIS_HOST_{number}-10.0.0.{number}}}:6479\""), &server);
     }
-    let wait_until_ready = |node: usize| {
-        wait::until("the gateway is ready", || {
-            http::get(admin_ports[node], "/readyz/standalone", "")
-                .starts_with("HTTP/1.1 200")
-                .then_some(())
-        });
-    };
-    (0..3).for_each(wait_until_ready);
+    admin_ports.into_iter().for_each(wait_until_ready);
     let dir = TempDir::new().expect("failed to create a temp directory");
     std::fs::write(dir.path().join("haproxy.cfg"), config).expect("failed to write the file");
     let mut haproxy = Command::new("haproxy");
     haproxy.arg("-db").arg("-f").arg(dir.path().join("haproxy.cfg"));
-    let _haproxy = Program::start(haproxy);
+    let haproxy = Program::start(haproxy);
     let address = ([127, 0, 0, 1], port).into();
     wait::until("HAProxy listens", || std::net::TcpStream::connect(address).ok());
     assert_eq!(Client::connect(address).call("PING"), "PONG");
+    Balanced { cluster, port, admin_ports, haproxy }
+}
 
+#[test]
+fn tools_behind_haproxy_report_the_whole_cluster() {
+    if !is_installed("haproxy", "-v") || !is_installed("prometheus-redis-exporter", "-version") {
+        return;
+    }
+    let Balanced { cluster, port, haproxy: _haproxy, .. } = start_behind_haproxy(3);
+    colocate(&cluster, "--db 1").success();
+    let url = format!("redis://127.0.0.1:{port}");
+    let redis_cli = |mode: &str| {
+        let mut command = Command::new("stdbuf");
+        command.args(["-oL", "redis-cli", "-u", &url, mode]);
+        command
+    };
+    let monitor = Program::start(redis_cli("monitor"));
+    assert_eq!(monitor.read_line(), "OK");
+    let mut clients = [0, 1, 2].map(|node| shards::connect(&cluster, node));
+    for (client, key) in clients.iter_mut().zip(["a", "b", "c"]) {
+        client.call(&format!("SET {key} value"));
+        while !monitor.read_line().contains(&format!("\"SET\" {key:?}")) {}
+    }
+    drop(monitor);
+
+    let stat = Program::start(redis_cli("--stat"));
+    wait::until("--stat shows all keys and clients", || {
+        matches!(
+            stat.read_line().split_whitespace().collect::<Vec<_>>()[..],
+            ["3", _, "4", "0", ..]
+        )
+        .then_some(())
+    });
+    drop(stat);
+    let report = run_command(redis_cli("--bigkeys"), "").success();
+    assert!(report.contains("3 strings with 15 bytes"), "{report}");
+
+    let (mut exporter, metrics_port) = (Command::new("prometheus-redis-exporter"), free_port());
+    let listen_address = format!("127.0.0.1:{metrics_port}");
+    exporter.args(["-redis.addr", &url, "-web.listen-address", &listen_address]);
+    let _exporter = Program::start(exporter);
+    wait::until("the exporter listens", || std::net::TcpStream::connect(&listen_address).ok());
+    let samples = [
+        "redis_up 1",
+        "redis_connected_clients 4",
+        "redis_db_keys{db=\"db0\"} 3",
+        "redis_commands_total{cmd=\"set\"} 3",
+    ];
+    // Each scrape has a new connection.
+    for _ in &cluster.nodes {
+        wait::until("the exporter reports all nodes", || {
+            let metrics = run("curl", &["-s", &format!("{listen_address}/metrics")], "").success();
+            samples.iter().all(|sample| metrics.lines().any(|line| line == *sample)).then_some(())
+        });
+    }
+
+    let rq = |arguments: &[&str]| {
+        let mut command = python("target/python/bin/rq");
+        command.args(arguments).args(["--url", &format!("{url}/1")]);
+        command
+    };
+    run_command(rq(&["enqueue", "os.getpid", "--queue", "waiting"]), "").success();
+    let _workers = [(); 2].map(|()| Program::start(rq(&["worker", "empty"])));
+    wait::until("rq info lists the job and both workers", || {
+        let report = run_command(rq(&["info", "waiting", "empty"]), "").success();
+        (report.contains("1 jobs total") && report.contains("2 workers")).then_some(())
+    });
+}
+
+/// Commands that were in flight on a failed gateway have an unknown outcome, so jobs may fail or run
+/// twice.
+#[test]
+fn frameworks_continue_behind_haproxy_after_each_gateway_fails() {
+    if !is_installed("haproxy", "-v") {
+        return;
+    }
+    let Balanced { mut cluster, port, admin_ports, haproxy: _haproxy } = start_behind_haproxy(1);
     let mut programs = Programs::start(&FRAMEWORKS, ("plain", port), 5);
     for node in 0..3 {
         cluster.nodes[node].kill();
         programs.wait_for_progress();
         cluster.nodes[node].restart();
-        wait_until_ready(node);
+        wait_until_ready(admin_ports[node]);
     }
     programs.stop();
 }

@@ -65,8 +65,8 @@ impl Producer {
     }
 }
 
-fn start_workers(address: SocketAddr, count: usize) -> Vec<Client> {
-    let blocked = || info::<usize>(address, "blocked_clients").expect("the node is running");
+fn start_workers(node: &Node, address: SocketAddr, count: usize) -> Vec<Client> {
+    let blocked = || info::<usize>(node.address(), "blocked_clients").expect("the node is running");
     let expected = blocked() + count;
     let start = |pop: &&str| {
         let mut worker = Client::connect(address);
@@ -93,8 +93,9 @@ fn graceful_stop_loses_no_job() {
         let (members, is_leader) = (cluster.members_of("a"), round % 2 == 1);
         let mut producer = Producer::start(cluster.nodes[members[2]].standalone_address());
         let node = &mut cluster.nodes[members[usize::from(!is_leader)]];
-        let mut workers = if is_leader { start_workers(node.address(), 200) } else { Vec::new() };
-        workers.extend(start_workers(node.standalone_address(), 600));
+        let mut workers =
+            if is_leader { start_workers(node, node.address(), 200) } else { Vec::new() };
+        workers.extend(start_workers(node, node.standalone_address(), 600));
         // The node stops at once if its clients have been idle for a second.
         sleep(Duration::from_secs(1));
         let stop = AtomicBool::new(false);
@@ -116,7 +117,8 @@ fn graceful_stop_loses_no_job() {
 #[test]
 fn stopping_gateway_delivers_a_job_whose_reply_was_lost_on_the_bus() {
     let shard = &mut Shard::start(&[]);
-    let mut workers = start_workers(shard.cluster.nodes[shard.gateway].standalone_address(), 1);
+    let node = &shard.cluster.nodes[shard.gateway];
+    let mut workers = start_workers(node, node.standalone_address(), 1);
     let (mut muting, mut producer) = (shard.connect(), shard.connect_to_leader());
     let id = muting.call("CLIENT ID");
     muting.send(&format!("INCR {}", quoris_tests::proxy::MUTE));
@@ -134,7 +136,7 @@ fn stopping_gateway_delivers_a_job_whose_reply_was_lost_on_the_bus() {
 #[test]
 fn stopping_node_finishes_sending_a_large_job() {
     let node = Node::start(&["--appendfsync", "no"]);
-    let mut workers = start_workers(node.address(), 1);
+    let mut workers = start_workers(&node, node.address(), 1);
     let job = "j".repeat(16 << 20);
     Client::connect(node.address()).0.call(&["RPUSH", "{a}list", &job]).expect("the node replies");
     node.signal("-TERM");
@@ -145,8 +147,8 @@ fn stopping_node_finishes_sending_a_large_job() {
 /// Freezes `gateway` while it has blocked clients, and pushes jobs a second later.
 fn assert_pops_are_suspended(gateway: &Node, other: &Node) {
     let mut producer = Producer::start(other.standalone_address());
-    let mut workers = start_workers(gateway.standalone_address(), POPS.len());
-    let mut later_workers = start_workers(other.standalone_address(), POPS.len());
+    let mut workers = start_workers(gateway, gateway.standalone_address(), POPS.len());
+    let mut later_workers = start_workers(other, other.standalone_address(), POPS.len());
     gateway.signal("-STOP");
     sleep(Duration::from_secs(1));
     producer.push_round();

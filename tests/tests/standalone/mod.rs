@@ -15,6 +15,7 @@ mod jobs;
 mod memory;
 mod outages;
 mod pipelines;
+mod scope;
 mod sentinel;
 mod shards;
 

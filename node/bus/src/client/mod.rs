@@ -3,6 +3,7 @@
 mod admin;
 pub(crate) mod dial;
 mod forwarding;
+mod gateway;
 pub(crate) mod link;
 mod migration;
 pub(crate) mod names;

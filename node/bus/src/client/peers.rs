@@ -13,6 +13,7 @@ use quoris_backoff::Backoff;
 use quoris_env::{SeedSequence, Transport};
 use quoris_proto::admin::admin_client::AdminClient;
 use quoris_proto::forwarding::forwarding_client::ForwardingClient;
+use quoris_proto::gateway::gateway_client::GatewayClient;
 use quoris_proto::migration::migration_client::MigrationClient;
 use quoris_proto::pubsub::pub_sub_client::PubSubClient;
 use quoris_proto::raft::raft_client::RaftClient;
@@ -46,6 +47,8 @@ pub enum TrafficClass {
     PubSub,
     /// The commands of standalone clients.
     Forwarding,
+    /// Commands that run on all nodes, `MONITOR` and redirected invalidations.
+    Gateway,
     /// Slot migration.
     Migration,
 }
@@ -276,6 +279,11 @@ impl Peers {
     ) -> io::Result<ForwardingClient<Channel>> {
         let channel = self.channel(target, class)?;
         Ok(ForwardingClient::with_origin(channel, origin())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    pub(super) fn gateway_client(&self, target: RaftId) -> io::Result<GatewayClient<Channel>> {
+        Ok(GatewayClient::with_origin(self.channel(target, TrafficClass::Gateway)?, origin())
             .max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 

@@ -6,6 +6,7 @@ mod admin;
 mod admission;
 mod auth;
 mod forwarding;
+mod gateway;
 mod inbound;
 mod migration;
 mod pubsub;
@@ -18,6 +19,7 @@ use futures::StreamExt as _;
 use quoris_env::Transport;
 use quoris_proto::admin::admin_server::AdminServer;
 use quoris_proto::forwarding::forwarding_server::ForwardingServer;
+use quoris_proto::gateway::gateway_server::GatewayServer;
 use quoris_proto::migration::migration_server::MigrationServer;
 use quoris_proto::pubsub::pub_sub_server::PubSubServer;
 use quoris_proto::raft::raft_server::{Raft, RaftServer};
@@ -37,6 +39,7 @@ pub use self::admin::{Admin, Announcement, ProposeError, TopologyCopy, TransferE
 pub(crate) use self::admission::Caller;
 pub use self::admission::{Admission, UNAUTHENTICATED_MAX};
 pub use self::forwarding::{ForwardingHandler, GatewayFrames, LeaderFrames};
+pub use self::gateway::{GatewayHandler, OutputStream};
 pub(crate) use self::inbound::{CallerId, InboundConnections};
 pub use self::migration::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 pub use self::pubsub::{InterestStream, PubSubHandler, PublishStream};
@@ -68,6 +71,8 @@ pub struct Bus<G> {
     pub migrations: Option<Rc<dyn MigrationHandler>>,
     /// Runs the commands that other nodes forward. If `None`, such streams are rejected.
     pub forwarding: Option<Rc<dyn ForwardingHandler>>,
+    /// Answers the calls of other gateways. If `None`, they are rejected.
+    pub gateway: Option<Rc<dyn GatewayHandler>>,
     /// Supplies the secrets, TLS settings and timeouts, which are the same in both directions.
     pub peers: Peers,
     /// Limits unauthenticated connections. Shared by all listeners of the node.
@@ -125,6 +130,12 @@ impl<G: RaftHandler> Bus<G> {
             let server = PubSubServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
             InterceptedService::new(server, authenticator.clone())
         });
+        let gateway = self.gateway.map(SendWrapper::new).map(|handler| {
+            let service =
+                gateway::GatewayService { handler, admin: admin.clone(), closed: closed.clone() };
+            let server = GatewayServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            InterceptedService::new(server, authenticator.clone())
+        });
         let admin = AdminServer::new(admin::AdminService(admin))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -138,6 +149,7 @@ impl<G: RaftHandler> Bus<G> {
         pubsub.map(|service| routes.add_service(service));
         migration.map(|service| routes.add_service(service));
         forwarding.map(|service| routes.add_service(service));
+        gateway.map(|service| routes.add_service(service));
         let routes = routes.routes().prepare();
 
         // Dropping the set aborts the task.

@@ -8,12 +8,13 @@ use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
 use super::connection::LOGIN_FLAGS;
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[AUTH];
 
 /// `AUTH [username] password`
 const AUTH: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new("auth", Group::Connection, "1.0.0", "Authenticates the connection.")
         .args(&[string("username").optional(), string("password")])
         .flags(LOGIN_FLAGS),

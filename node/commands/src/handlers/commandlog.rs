@@ -11,8 +11,9 @@ use quoris_gateway::observe::slowlog::CommandLog;
 use quoris_resp::{Writer, parse_i64};
 
 use super::help;
-use super::slowlog::{COUNT_TOO_LOW, write_entries};
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use super::slowlog::{COUNT_TOO_LOW, merge_entries, write_entries};
+use crate::all_nodes::merge;
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[COMMANDLOG];
@@ -31,6 +32,7 @@ const COMMANDLOG: NodeCommand = NodeCommand::container(
 
 /// COMMANDLOG GET count type
 const GET: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::with(merge_entries)),
     Spec::new("get", Group::Server, "8.1.0", "Returns the entries of a command log, newest first.")
         .sub_args(&[integer("count"), TYPE])
         .flags(FLAGS)
@@ -40,12 +42,14 @@ const GET: NodeCommand = NodeCommand::new(
 );
 
 /// COMMANDLOG HELP
-const HELP: NodeCommand = NodeCommand::new(help::spec("8.1.0"), |_, _, reply| {
-    help::write_help(reply, "COMMANDLOG", HELP_LINES)
-});
+const HELP: NodeCommand =
+    NodeCommand::new(Scope::Connection, help::spec("8.1.0"), |_, _, reply| {
+        help::write_help(reply, "COMMANDLOG", HELP_LINES)
+    });
 
 /// COMMANDLOG LEN type
 const LEN: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::SUM),
     Spec::new("len", Group::Server, "8.1.0", "Returns the number of entries in a command log.")
         .sub_args(&[TYPE])
         .flags(FLAGS)
@@ -55,6 +59,7 @@ const LEN: NodeCommand = NodeCommand::new(
 
 /// COMMANDLOG RESET type
 const RESET: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::ALL_SUCCEEDED),
     Spec::new("reset", Group::Server, "8.1.0", "Clears a command log.")
         .sub_args(&[TYPE])
         .flags(FLAGS)
@@ -98,7 +103,7 @@ fn select_log<'a>(
 
 fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let count = parse_i64(&args[2]).filter(|count| *count >= -1).ok_or(COUNT_TOO_LOW)?;
-    write_entries(&select_log(&cx.gateway.instruments, &args[3])?.borrow(), count, reply);
+    write_entries(cx, &select_log(&cx.gateway.instruments, &args[3])?.borrow(), count, reply);
     Ok(Outcome::Done)
 }
 

@@ -19,7 +19,8 @@ use quoris_resp::Writer;
 
 use super::acl::commit::{Edit, commit_change};
 use super::help;
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::all_nodes::merge;
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 use crate::server::Server;
 use crate::settings::{
     bind_addresses, bus_encryption, cluster_options, compaction_limits, durability,
@@ -44,6 +45,7 @@ const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'sta
 
 /// `CONFIG GET parameter [parameter ...]`
 const GET: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("get", "2.0.0", "Returns directives by name or pattern.")
         .sub_args(&[string("parameter").multiple()])
         .complexity("O(N) when N is the number of configuration parameters provided"),
@@ -51,18 +53,21 @@ const GET: NodeCommand = NodeCommand::infallible(
 );
 
 /// CONFIG HELP
-const HELP: NodeCommand = NodeCommand::new(help::spec("5.0.0"), |_, _, reply| {
-    help::write_help(reply, "CONFIG", HELP_LINES)
-});
+const HELP: NodeCommand =
+    NodeCommand::new(Scope::Connection, help::spec("5.0.0"), |_, _, reply| {
+        help::write_help(reply, "CONFIG", HELP_LINES)
+    });
 
 /// CONFIG RESETSTAT
 const RESETSTAT: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::ALL_SUCCEEDED),
     subcommand_spec("resetstat", "2.0.0", "Resets the server's statistics.").tips(ALL_NODES),
     resetstat,
 );
 
 /// CONFIG REWRITE
 const REWRITE: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::ALL_SUCCEEDED),
     subcommand_spec(
         "rewrite",
         "2.8.0",
@@ -74,6 +79,7 @@ const REWRITE: NodeCommand = NodeCommand::new(
 
 /// `CONFIG SET parameter value [parameter value ...]`
 const SET: NodeCommand = NodeCommand::new(
+    Scope::ClusterSetting,
     subcommand_spec("set", "2.0.0", "Changes directives.")
         .sub_args(&[block("data", &[string("parameter"), string("value")]).multiple()])
         .complexity("O(N) when N is the number of configuration parameters provided")

@@ -6,7 +6,7 @@ use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] =
     &[PING, ECHO, SELECT, RESET, QUIT, READONLY, READWRITE, ASKING];
@@ -18,6 +18,7 @@ pub(super) const LOGIN_FLAGS: Flags =
 
 /// `PING [message]`
 const PING: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new("ping", Group::Connection, "1.0.0", "Returns the server's liveness response.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .args(&[string("message").optional()])
@@ -27,6 +28,7 @@ const PING: NodeCommand = NodeCommand::new(
 
 /// ECHO message
 const ECHO: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     Spec::new("echo", Group::Connection, "1.0.0", "Returns the given string.")
         .args(&[string("message")])
         .flags(FAST),
@@ -35,6 +37,7 @@ const ECHO: NodeCommand = NodeCommand::infallible(
 
 /// SELECT index
 const SELECT: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new("select", Group::Connection, "1.0.0", "Changes the selected database.")
         .args(&[integer("index")])
         .flags(FAST),
@@ -43,6 +46,7 @@ const SELECT: NodeCommand = NodeCommand::new(
 
 /// RESET
 const RESET: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     Spec::new("reset", Group::Connection, "6.2.0", "Resets the connection to its initial state.")
         .flags(LOGIN_FLAGS),
     reset,
@@ -50,6 +54,7 @@ const RESET: NodeCommand = NodeCommand::infallible(
 
 /// QUIT
 const QUIT: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new("quit", Group::Connection, "1.0.0", "Closes the connection.")
         .arity(-1)
         .flags(LOGIN_FLAGS),
@@ -58,6 +63,7 @@ const QUIT: NodeCommand = NodeCommand::new(
 
 /// READONLY
 const READONLY: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new("readonly", Group::Cluster, "3.0.0", "Lets this connection read from followers.")
         .categories(Categories::CONNECTION)
         .redis_difference("Also accepted with `cluster-enabled no`.")
@@ -67,12 +73,14 @@ const READONLY: NodeCommand = NodeCommand::new(
 
 /// READWRITE
 const READWRITE: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     READONLY.command.spec.sibling("readwrite", "3.0.0", "Reverts READONLY."),
     readwrite,
 );
 
 /// ASKING
 const ASKING: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     Spec::new(
         "asking",
         Group::Cluster,

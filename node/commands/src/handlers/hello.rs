@@ -7,12 +7,13 @@ use quoris_resp::{Protocol, Writer, parse_i64};
 
 use super::authentication::authenticate;
 use super::connection::LOGIN_FLAGS;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[HELLO];
 
 /// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
 const HELLO: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new("hello", Group::Connection, "6.0.0", "Negotiates the protocol version.")
         .args(&[block(
             "arguments",

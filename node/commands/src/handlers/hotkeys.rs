@@ -1,5 +1,6 @@
 //! `HOTKEYS`: on-demand tracking of the keys that use the most CPU time or network traffic.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quoris_engine::error::SYNTAX;
@@ -10,11 +11,13 @@ use quoris_gateway::Outcome;
 use quoris_gateway::observe::hotkeys::{HotKeysOptions, HotKeysTracker};
 use quoris_gateway::observe::slots::ResourceUsage;
 use quoris_gateway::process::CpuUse;
-use quoris_resp::Writer;
+use quoris_gateway::registry::NodeReply;
+use quoris_resp::{Reply, Writer};
 use tokio::time::Instant;
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::all_nodes::merge;
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[HOTKEYS];
@@ -34,6 +37,7 @@ const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'sta
 
 /// HOTKEYS GET
 const GET: NodeCommand = NodeCommand::infallible(
+    Scope::AllNodes(merge::with(merge_reports)),
     subcommand_spec("get", "8.6.0", "Returns the tracking results.")
         .complexity("O(K) where K is the number of keys returned")
         .tips(&["nondeterministic_output", SPECIAL_REQUEST_POLICY, "response_policy:special"]),
@@ -41,12 +45,14 @@ const GET: NodeCommand = NodeCommand::infallible(
 );
 
 /// HOTKEYS HELP
-const HELP: NodeCommand = NodeCommand::new(help::spec("8.6.1"), |_, _, reply| {
-    help::write_help(reply, "HOTKEYS", HELP_LINES)
-});
+const HELP: NodeCommand =
+    NodeCommand::new(Scope::Connection, help::spec("8.6.1"), |_, _, reply| {
+        help::write_help(reply, "HOTKEYS", HELP_LINES)
+    });
 
 /// HOTKEYS RESET
 const RESET: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::ALL_SUCCEEDED),
     subcommand_spec("reset", "8.6.0", "Discards the tracking results.")
         .tips(&[SPECIAL_REQUEST_POLICY]),
     reset,
@@ -55,6 +61,7 @@ const RESET: NodeCommand = NodeCommand::new(
 /// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS
 /// count slot …]`
 const START: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::ALL_SUCCEEDED),
     subcommand_spec("start", "8.6.0", "Starts tracking hot keys.")
         .sub_args(&[
             block(
@@ -76,6 +83,7 @@ const START: NodeCommand = NodeCommand::new(
 
 /// HOTKEYS STOP
 const STOP: NodeCommand = NodeCommand::infallible(
+    Scope::AllNodes(merge::ALL_SUCCEEDED),
     subcommand_spec("stop", "8.6.0", "Stops tracking hot keys and keeps the results.")
         .tips(&[SPECIAL_REQUEST_POLICY]),
     stop,
@@ -226,7 +234,8 @@ fn get(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
         (elapsed, cx.gateway.instruments.process().cpu())
     };
     let (elapsed, cpu) = tracker.end_state.unwrap_or_else(measure_now);
-    let fields = numeric_fields(tracker, elapsed, cpu);
+    let mut fields = numeric_fields(tracker, elapsed, cpu);
+    fields.extend(cx.is_merged().then_some((COUNT_FIELD, tracker.options.count as u64)));
     let lists = [
         (
             tracker.options.by_time,
@@ -317,4 +326,44 @@ fn write_slots(reply: &mut Writer<'_>, slots: Option<&SlotSet>) {
         reply.array(bounds.len());
         bounds.iter().for_each(|slot| reply.integer(slot.number().into()));
     }
+}
+
+/// Passes the `COUNT` option to [`merge_reports`].
+const COUNT_FIELD: &str = "count";
+
+fn merge_reports(_: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
+    let reports: Vec<_> = merge::elements(replies).collect();
+    let Some(first) = reports.first() else { return Reply::Null };
+    let fields = merge::pairs(first).iter().filter_map(|(key, value)| {
+        let name = key.as_str()?;
+        let values = reports.iter().filter_map(|report| merge::field(report, name));
+        let numbers = values.clone().filter_map(Reply::as_integer);
+        let value = match name {
+            COUNT_FIELD => return None,
+            "sample-ratio" | "selected-slots" | "collection-start-time-unix-ms" => value.clone(),
+            "tracking-active" | "collection-duration-ms" => Reply::Integer(numbers.max()?),
+            "by-cpu-time-us" | "by-net-bytes" => {
+                merge_rankings(values, merge::integer_field(first, COUNT_FIELD) as usize)
+            }
+            _ => Reply::Integer(numbers.fold(0, i64::saturating_add)),
+        };
+        Some((key.clone(), value))
+    });
+    Reply::Array(vec![Reply::Map(fields.collect())])
+}
+
+fn merge_rankings<'a>(rankings: impl Iterator<Item = &'a Reply>, count: usize) -> Reply {
+    let mut costs = BTreeMap::<&[u8], i64>::new();
+    for pair in rankings.filter_map(Reply::as_slice).flat_map(|ranking| ranking.chunks(2)) {
+        if let [Reply::Bulk(key), Reply::Integer(cost)] = pair {
+            let total = costs.entry(key).or_default();
+            *total = total.saturating_add(*cost);
+        }
+    }
+    let mut top: Vec<_> = costs.into_iter().collect();
+    top.sort_by_key(|(_, cost)| std::cmp::Reverse(*cost));
+    let top = top.into_iter().take(count);
+    Reply::Array(
+        top.flat_map(|(key, cost)| [Reply::Bulk(key.into()), Reply::Integer(cost)]).collect(),
+    )
 }

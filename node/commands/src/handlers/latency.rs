@@ -1,13 +1,16 @@
 //! `LATENCY`: events that exceeded `latency-monitor-threshold`, and per-command histograms.
 
+use std::collections::BTreeMap;
+
 use quoris_engine::spec::{Flags, Group, Spec, string};
 use quoris_engine::{Args, CommandError, Result};
-use quoris_gateway::registry::CommandEntry;
+use quoris_gateway::registry::{CommandEntry, NodeReply};
 use quoris_gateway::{CommandStats, Histogram, Outcome};
-use quoris_resp::Writer;
+use quoris_resp::{Reply, Writer};
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::all_nodes::merge;
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[LATENCY];
@@ -29,24 +32,28 @@ const LATENCY: NodeCommand = NodeCommand::container(
 
 /// LATENCY DOCTOR
 const DOCTOR: NodeCommand = NodeCommand::infallible(
+    Scope::AllNodes(merge::TEXT_BY_NODE),
     subcommand_spec("doctor", "2.8.13", "Returns a human-readable latency report."),
     doctor,
 );
 
 /// LATENCY GRAPH event
 const GRAPH: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::with(merge_graphs)),
     subcommand_spec("graph", "2.8.13", "Returns a latency graph for an event.")
         .sub_args(&[string("event")]),
     graph,
 );
 
 /// LATENCY HELP
-const HELP: NodeCommand = NodeCommand::new(help::spec("2.8.13"), |_, _, reply| {
-    help::write_help(reply, "LATENCY", HELP_LINES)
-});
+const HELP: NodeCommand =
+    NodeCommand::new(Scope::Connection, help::spec("2.8.13"), |_, _, reply| {
+        help::write_help(reply, "LATENCY", HELP_LINES)
+    });
 
 /// `LATENCY HISTOGRAM [command ...]`
 const HISTOGRAM: NodeCommand = NodeCommand::infallible(
+    Scope::AllNodes(merge::with(merge_histograms)),
     subcommand_spec("histogram", "7.0.0", "Returns the latency distribution of commands.")
         .sub_args(&[string("command").optional().multiple()])
         .complexity(
@@ -57,6 +64,7 @@ const HISTOGRAM: NodeCommand = NodeCommand::infallible(
 
 /// LATENCY HISTORY event
 const HISTORY: NodeCommand = NodeCommand::infallible(
+    Scope::AllNodes(merge::with(merge_histories)),
     subcommand_spec("history", "2.8.13", "Returns the samples of an event.")
         .sub_args(&[string("event")]),
     history,
@@ -64,12 +72,14 @@ const HISTORY: NodeCommand = NodeCommand::infallible(
 
 /// LATENCY LATEST
 const LATEST: NodeCommand = NodeCommand::infallible(
+    Scope::AllNodes(merge::with(merge_latest)),
     subcommand_spec("latest", "2.8.13", "Returns the newest sample of every event."),
     latest,
 );
 
 /// `LATENCY RESET [event ...]`
 const RESET: NodeCommand = NodeCommand::infallible(
+    Scope::AllNodes(merge::MAX),
     subcommand_spec("reset", "2.8.13", "Resets the latency samples.")
         .sub_args(&[string("event").optional().multiple()])
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
@@ -101,13 +111,18 @@ fn doctor(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
 
 fn graph(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let latency = cx.gateway.instruments.latency.borrow();
-    let (name, series) = latency.get(&args[2]).ok_or_else(|| {
-        let event = String::from_utf8_lossy(&args[2]);
-        CommandError::text(format!("ERR No samples available for event '{event}'"))
-    })?;
-    let graph = series.graph(name, cx.gateway.clock.unix_ms() / 1000);
-    reply.verbatim("txt", graph.as_bytes());
+    match latency.get(&args[2]) {
+        Some((name, series)) => {
+            reply.verbatim("txt", series.graph(name, cx.gateway.clock.unix_ms() / 1000).as_bytes());
+        }
+        None if cx.is_merged() => reply.null(),
+        None => return Err(CommandError::text(no_samples(&args[2]))),
+    }
     Ok(Outcome::Done)
+}
+
+fn no_samples(event: &[u8]) -> String {
+    format!("ERR No samples available for event '{}'", String::from_utf8_lossy(event))
 }
 
 fn history(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
@@ -192,6 +207,65 @@ fn redis_buckets(cumulative: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)
         }
     }
     merged
+}
+
+fn merge_graphs(args: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
+    if replies.iter().all(|it| it.reply.is_null()) {
+        return Reply::Error(no_samples(&args[2]));
+    }
+    merge::text_by_node(args, replies)
+}
+
+/// Keeps the highest sample of each second.
+fn merge_histories(_: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
+    let mut samples: Vec<_> = merge::elements(replies).collect();
+    samples
+        .sort_by_key(|it| (merge::integer_at(it, 0), std::cmp::Reverse(merge::integer_at(it, 1))));
+    samples.dedup_by_key(|it| merge::integer_at(it, 0));
+    Reply::Array(samples)
+}
+
+fn merge_latest(_: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
+    let mut events = BTreeMap::<Vec<u8>, ((i64, i64), i64)>::new();
+    for event in merge::elements(replies) {
+        let name = event.as_slice().and_then(|it| it.first()?.as_bytes()).unwrap_or_default();
+        let [at_s, millis, millis_max] = [1, 2, 3].map(|index| merge::integer_at(&event, index));
+        let (latest, highest) = events.entry(name.to_vec()).or_default();
+        (*latest, *highest) = ((at_s, millis).max(*latest), millis_max.max(*highest));
+    }
+    let events = events.into_iter().map(|(name, ((at_s, millis), millis_max))| {
+        let numbers = [at_s, millis, millis_max].map(Reply::Integer);
+        Reply::Array([Reply::Bulk(name)].into_iter().chain(numbers).collect())
+    });
+    Reply::Array(events.collect())
+}
+
+fn merge_histograms(_: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
+    // These counts are per bucket, while those in a reply are cumulative.
+    let mut commands = BTreeMap::<Vec<u8>, BTreeMap<i64, i64>>::new();
+    for NodeReply { reply, .. } in replies {
+        for (name, histogram) in merge::pairs(&reply) {
+            let counts = commands.entry(name.as_bytes().unwrap_or_default().to_vec()).or_default();
+            let mut below = 0;
+            for pair in merge::field(histogram, "histogram_usec").into_iter().flat_map(merge::pairs)
+            {
+                let (Reply::Integer(micros), Reply::Integer(total)) = *pair else { continue };
+                let count = counts.entry(micros).or_default();
+                (*count, below) = (count.saturating_add(total.saturating_sub(below)), total);
+            }
+        }
+    }
+    let commands = commands.into_iter().map(|(name, counts)| {
+        let mut calls = 0;
+        let buckets = counts.into_iter().map(|(micros, count)| {
+            calls = count.saturating_add(calls);
+            (Reply::Integer(micros), Reply::Integer(calls))
+        });
+        let buckets = (Reply::Bulk(b"histogram_usec".into()), Reply::Map(buckets.collect()));
+        let calls = (Reply::Bulk(b"calls".into()), Reply::Integer(calls));
+        (Reply::Bulk(name), Reply::Map(vec![calls, buckets]))
+    });
+    Reply::Map(commands.collect())
 }
 
 #[cfg(test)]

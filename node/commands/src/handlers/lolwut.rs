@@ -6,12 +6,13 @@ use quoris_engine::spec::{Categories, Flags, Group, Spec, integer};
 use quoris_engine::{Args, REDIS_VERSION, Rng};
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[LOLWUT];
 
 /// `LOLWUT [VERSION version]`
 const LOLWUT: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     Spec::new("lolwut", Group::Server, "5.0.0", "Shows a picture and the version.")
         .categories(Categories::READ)
         .redis_difference("One picture, whatever the version.")

@@ -3,10 +3,12 @@
 use quoris_engine::spec::{Group, KeyAccess, Spec, integer, key};
 use quoris_engine::{Args, ReadCx, Result, error};
 use quoris_gateway::Outcome;
-use quoris_resp::Writer;
+use quoris_gateway::registry::NodeReply;
+use quoris_resp::{Reply, Writer};
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::all_nodes::merge;
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 use crate::handlers::map::{Value, write_map};
 use crate::subcommands;
 
@@ -28,17 +30,20 @@ const fn subcommand_spec(name: &'static str, summary: &'static str) -> Spec {
 
 /// MEMORY DOCTOR
 const DOCTOR: NodeCommand = NodeCommand::infallible(
+    Scope::AllNodes(merge::TEXT_BY_NODE),
     subcommand_spec("doctor", "Returns a human-readable memory report.").tips(SPECIAL_TIPS),
     doctor,
 );
 
 /// MEMORY HELP
-const HELP: NodeCommand = NodeCommand::new(help::spec("4.0.0"), |_, _, reply| {
-    help::write_help(reply, "MEMORY", HELP_LINES)
-});
+const HELP: NodeCommand =
+    NodeCommand::new(Scope::Connection, help::spec("4.0.0"), |_, _, reply| {
+        help::write_help(reply, "MEMORY", HELP_LINES)
+    });
 
 /// MEMORY MALLOC-STATS
 const MALLOC_STATS: NodeCommand = NodeCommand::infallible(
+    Scope::AllNodes(merge::TEXT_BY_NODE),
     subcommand_spec("malloc-stats", "Returns the allocator's statistics.")
         .redis_difference("Returns a short summary instead of jemalloc's full report.")
         .complexity("Depends on how much memory is allocated, could be slow")
@@ -48,6 +53,7 @@ const MALLOC_STATS: NodeCommand = NodeCommand::infallible(
 
 /// MEMORY PURGE
 const PURGE: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::ALL_SUCCEEDED),
     subcommand_spec("purge", "Releases unused memory to the operating system.")
         .complexity("Depends on how much memory is allocated, could be slow")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
@@ -56,6 +62,7 @@ const PURGE: NodeCommand = NodeCommand::new(
 
 /// MEMORY STATS
 const STATS: NodeCommand = NodeCommand::infallible(
+    Scope::AllNodes(merge::with(merge_stats)),
     subcommand_spec("stats", "Returns details about memory usage.").tips(SPECIAL_TIPS),
     stats,
 );
@@ -186,4 +193,17 @@ fn stats(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
 
 fn ratio_or_zero(numerator: u64, denominator: u64) -> f64 {
     if denominator == 0 { 0.0 } else { numerator as f64 / denominator as f64 }
+}
+
+/// Describes the shard with the most data, but counts the keys of all.
+fn merge_stats(_: &Args<'_>, mut replies: Vec<NodeReply>) -> Reply {
+    replies.sort_by_key(|it| it.shard);
+    replies.dedup_by_key(|it| it.shard);
+    let counts = replies.iter().map(|it| merge::integer_field(&it.reply, "keys.count"));
+    let key_count = counts.fold(0, i64::saturating_add);
+    let fullest =
+        replies.into_iter().max_by_key(|it| merge::integer_field(&it.reply, "dataset.bytes"));
+    let mut stats = fullest.map_or(Reply::Null, |it| it.reply);
+    merge::set_field(&mut stats, "keys.count", key_count);
+    stats
 }

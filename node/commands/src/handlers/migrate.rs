@@ -12,7 +12,7 @@ use quoris_interop::migrate::MigrateTask;
 use quoris_resp::Writer;
 use tokio::sync::oneshot;
 
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::server::Server;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[MIGRATE];
@@ -43,6 +43,7 @@ const ARGS: &[Arg] = &[
 /// `MIGRATE host port key | "" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2
 /// username password] [KEYS key [key …]]`
 const MIGRATE: NodeCommand = NodeCommand::new(
+    Scope::Keys,
     Spec::new("migrate", Group::Generic, "2.6.0", "Moves keys to another server.")
         .args(ARGS)
         .keys([

@@ -6,7 +6,7 @@ use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[MODULE];
@@ -27,12 +27,14 @@ const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'sta
 }
 
 /// MODULE HELP
-const HELP: NodeCommand = NodeCommand::new(help::spec("5.0.0"), |_, _, reply| {
-    help::write_help(reply, "MODULE", HELP_LINES)
-});
+const HELP: NodeCommand =
+    NodeCommand::new(Scope::Connection, help::spec("5.0.0"), |_, _, reply| {
+        help::write_help(reply, "MODULE", HELP_LINES)
+    });
 
 /// MODULE LIST
 const LIST: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("list", "4.0.0", "Lists the loaded modules.")
         .complexity("O(N) where N is the number of loaded modules.")
         .tips(&["nondeterministic_output_order"])
@@ -43,6 +45,7 @@ const LIST: NodeCommand = NodeCommand::infallible(
 
 /// `MODULE LOAD path [arg …]`
 const LOAD: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("load", "4.0.0", "Loads a module.")
         .sub_args(&[string("path"), string("arg").optional().multiple()])
         .redis_difference(UNSUPPORTED_NOTE)
@@ -52,6 +55,7 @@ const LOAD: NodeCommand = NodeCommand::new(
 
 /// `MODULE LOADEX path [CONFIG name value …] [ARGS arg …]`
 const LOADEX: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("loadex", "7.0.0", "Loads a module with configuration parameters.")
         .sub_args(&[
             string("path"),
@@ -67,6 +71,7 @@ const LOADEX: NodeCommand = NodeCommand::new(
 
 /// MODULE UNLOAD name
 const UNLOAD: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("unload", "4.0.0", "Unloads a module.")
         .sub_args(&[string("name")])
         .redis_difference("Always rejected: no modules can be loaded.")

@@ -5,12 +5,14 @@ use quoris_engine::{Args, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::all_nodes::incomplete;
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[MONITOR];
 
 /// MONITOR
 const MONITOR: NodeCommand = NodeCommand::new(
+    Scope::Special,
     Spec::new("monitor", Group::Server, "1.0.0", "Shows every command that the node runs.")
         .args(&[])
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE)),
@@ -21,6 +23,19 @@ fn monitor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     if cx.session.in_exec.get() {
         return Err(node_error::MONITOR_DENIED);
     }
-    cx.gateway.instruments.add_monitor(cx.session);
-    reply_ok(reply)
+    if cx.gateway.instruments.is_monitor(cx.session) {
+        return reply_ok(reply);
+    }
+    if !cx.session.is_standalone() {
+        cx.gateway.instruments.add_monitor(cx.session);
+        return reply_ok(reply);
+    }
+    cx.defer(async |cx| {
+        let (instruments, cluster) = (&cx.gateway.instruments, &cx.gateway.cluster);
+        let relay = instruments.add_cluster_monitor(cluster.clone(), cx.session.clone()).await;
+        cx.gateway.tasks.spawn(relay.map_err(|nodes| {
+            incomplete(cluster, nodes.into_iter().map(|node| (node, None)), "it had no effect")
+        })?);
+        cx.reply(|reply| reply.simple("OK"))
+    })
 }

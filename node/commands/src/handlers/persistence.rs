@@ -6,7 +6,7 @@ use quoris_gateway::{Outcome, node_error};
 use quoris_interop::CopyScope;
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::saves::SaveKind;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF];
@@ -16,6 +16,7 @@ const KEYSPACE_COMPLEXITY: &str = "O(N) where N is the total number of keys";
 
 /// SAVE
 const SAVE: NodeCommand = NodeCommand::new(
+    Scope::Process,
     Spec::new(
         "save",
         Group::Server,
@@ -30,6 +31,7 @@ const SAVE: NodeCommand = NodeCommand::new(
 
 /// `BGSAVE [SCHEDULE]`
 const BGSAVE: NodeCommand = NodeCommand::new(
+    Scope::Process,
     Spec::new("bgsave", Group::Server, "1.0.0", "Writes the RDB file in the background.")
         .args(&[token("schedule", "SCHEDULE").optional()])
         .redis_difference("The process does not fork; the log before the snapshot is deleted.")
@@ -39,6 +41,7 @@ const BGSAVE: NodeCommand = NodeCommand::new(
 
 /// LASTSAVE
 const LASTSAVE: NodeCommand = NodeCommand::infallible(
+    Scope::Process,
     Spec::new("lastsave", Group::Server, "1.0.0", "Returns the Unix time of the last save.")
         .tips(&["nondeterministic_output"])
         .categories(Categories::ADMIN.or(Categories::DANGEROUS))
@@ -48,6 +51,7 @@ const LASTSAVE: NodeCommand = NodeCommand::infallible(
 
 /// BGREWRITEAOF
 const BGREWRITEAOF: NodeCommand = NodeCommand::new(
+    Scope::Process,
     Spec::new("bgrewriteaof", Group::Server, "1.0.0", "Compacts the log by taking a snapshot.")
         .redis_difference("A snapshot replaces the log before it; the log is not rewritten.")
         .flags(FLAGS),

@@ -10,7 +10,7 @@ use quoris_interop::CopyScope;
 use quoris_interop::psync::{full_resync, resync};
 use quoris_resp::{Writer, parse_i64};
 
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[PSYNC, SYNC, REPLCONF];
 
@@ -18,6 +18,7 @@ const FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT);
 
 /// PSYNC replicationid offset
 const PSYNC: NodeCommand = NodeCommand::new(
+    Scope::Process,
     Spec::new("psync", Group::Server, "2.8.0", "Starts or resumes replication.")
         .args(&[string("replicationid"), integer("offset")])
         .arity(-3)
@@ -30,6 +31,7 @@ const PSYNC: NodeCommand = NodeCommand::new(
 
 /// SYNC
 const SYNC: NodeCommand = NodeCommand::new(
+    Scope::Process,
     Spec::new(
         "sync",
         Group::Server,
@@ -45,6 +47,7 @@ const SYNC: NodeCommand = NodeCommand::new(
 
 /// REPLCONF option value …
 const REPLCONF: NodeCommand = NodeCommand::new(
+    Scope::Process,
     Spec::new("replconf", Group::Server, "3.0.0", "Configures replication.")
         .arity(-1)
         .flags(FLAGS.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY)),

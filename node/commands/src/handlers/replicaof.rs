@@ -7,7 +7,7 @@ use quoris_gateway::{Outcome, node_error};
 use quoris_resp::{Writer, parse_i64};
 use tokio::task::yield_now;
 
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 use crate::server::Server;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[REPLICAOF, SLAVEOF, FAILOVER];
@@ -23,6 +23,7 @@ const MASTER_ARGS: &[Arg] = &[one_of(
 
 const fn replicaof_command(name: &'static str, since: &'static str) -> NodeCommand {
     NodeCommand::new(
+        Scope::Process,
         Spec::new(
             name,
             Group::Server,
@@ -47,6 +48,7 @@ const SLAVEOF: NodeCommand = replicaof_command("slaveof", "1.0.0");
 
 /// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`
 const FAILOVER: NodeCommand = NodeCommand::new(
+    Scope::Process,
     Spec::new("failover", Group::Server, "6.2.0", "Makes a replica the leader.")
         .args(&[
             block("target", &[string("host"), integer("port"), token("force", "FORCE").optional()])

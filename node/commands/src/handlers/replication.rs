@@ -8,17 +8,22 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use quoris_engine::options;
 use quoris_engine::spec::{Categories, Flags, Group, Spec, integer};
 use quoris_engine::{Args, Result, error};
+use quoris_gateway::remote::RemoteCommand;
 use quoris_gateway::session::Session;
 use quoris_gateway::{MasterLink, Outcome, node_error};
 use quoris_resp::{Writer, parse_i64};
+use quoris_topology::{NodeId, Shard};
 use quoris_types::{LogIndex, LogPosition};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::declare::{NodeCommand, NodeCx};
+use crate::all_nodes::{merge, reply_bytes_max};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::server::Server;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[WAIT, WAITAOF, ROLE];
@@ -31,6 +36,7 @@ const TIMEOUT_MS_MAX: u64 = u64::MAX >> 12;
 
 /// WAIT numreplicas timeout
 const WAIT: NodeCommand = NodeCommand::new(
+    Scope::Special,
     Spec::new("wait", Group::Generic, "3.0.0", "Waits until followers have this client's writes.")
         .categories(Categories::CONNECTION)
         .redis_difference(
@@ -45,6 +51,7 @@ const WAIT: NodeCommand = NodeCommand::new(
 
 /// WAITAOF numlocal numreplicas timeout
 const WAITAOF: NodeCommand = NodeCommand::new(
+    Scope::Special,
     Spec::new("waitaof", Group::Generic, "7.2.0", "Waits until this client's writes are synced.")
         .categories(Categories::CONNECTION)
         .redis_difference(
@@ -58,6 +65,7 @@ const WAITAOF: NodeCommand = NodeCommand::new(
 
 /// ROLE
 const ROLE: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new(
         "role",
         Group::Server,
@@ -112,7 +120,7 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
             if fsync_always {
                 return wait_for_followers(cx.server, cx.session, numreplicas, deadline).await;
             }
-            is_synced.set(numlocal > 0 && sync_log(cx.server, deadline).await);
+            is_synced.set(numlocal > 0 && sync_writes(cx, deadline).await);
             // No follower is ever counted, so `numreplicas > 0` waits for the whole timeout, or
             // forever if there is none.
             if numreplicas > 0 || numlocal > 0 && !is_synced.get() {
@@ -137,14 +145,40 @@ fn parse_deadline(arg: &[u8]) -> Result<Option<Instant>> {
     Ok((millis > 0).then(|| Instant::now() + Duration::from_millis(millis.min(TIMEOUT_MS_MAX))))
 }
 
-/// Syncs the log. Returns `false` on failure or if the deadline passes first.
-async fn sync_log(server: &Server, deadline: Option<Instant>) -> bool {
-    let group = server.shard.group();
-    let sync = group.sync();
+/// Syncs a log that has the client's writes. Returns `false` on failure or if the deadline passes
+/// first.
+async fn sync_writes(cx: &NodeCx<'_>, deadline: Option<Instant>) -> bool {
+    let sync = async {
+        if !cx.spans_nodes() {
+            return cx.server.shard.group().sync().await.is_ok();
+        }
+        let shards = written_voters(cx.server, Some(cx.session));
+        join_all(shards.iter().map(|voters| sync_quorum(cx.server, voters))).await;
+        true
+    };
     match deadline {
-        Some(deadline) => matches!(timeout_at(deadline, sync).await, Ok(Ok(()))),
-        None => sync.await.is_ok(),
+        Some(deadline) => timeout_at(deadline, sync).await == Ok(true),
+        None => sync.await,
     }
+}
+
+/// Waits until a quorum has synced its logs. One of those has every acknowledged write, whichever
+/// node is the leader.
+async fn sync_quorum(server: &Server, voters: &[NodeId]) {
+    let (cluster, limit) = (&server.gateway.cluster, reply_bytes_max(&server.gateway));
+    let command = &RemoteCommand::new(["waitaof", "1", "0", "0"].map(str::as_bytes), limit);
+    let try_sync = &async |node| {
+        if node == cluster.view.local_id() {
+            return server.shard.group().sync().await.is_ok();
+        }
+        command.run(cluster, node).await.is_ok_and(|reply| merge::integer_at(&reply, 0) == 1)
+    };
+    let syncs = voters.iter().map(|node| async move {
+        while !try_sync(*node).await {
+            sleep(cluster.peers.timing().ping_interval()).await;
+        }
+    });
+    syncs.collect::<FuturesUnordered<_>>().take(voters.len() / 2 + 1).count().await;
 }
 
 async fn sleep_until_deadline(deadline: Option<Instant>) {
@@ -183,7 +217,7 @@ async fn unless_unblocked(session: &Session, wait: impl Future<Output = ()>) -> 
 /// How many followers have the client's last write.
 fn followers_with_last_write(server: &Server, session: &Session) -> i64 {
     if session.is_standalone() {
-        return quorum_followers(server) as i64;
+        return quorum_followers(server, Some(session)) as i64;
     }
     let replicated = server.shard.group().status().replicated;
     let index = session.last_write_index.get().unwrap_or(LogIndex::FIRST);
@@ -191,10 +225,20 @@ fn followers_with_last_write(server: &Server, session: &Session) -> i64 {
     replicated.values().flatten().filter(|position| has_write(position)).count() as i64
 }
 
-/// The followers that have every acknowledged write. The standalone port reports this number as
-/// `connected_slaves` and as the result of `WAIT`, so that neither changes when a minority fails.
-pub(super) fn quorum_followers(server: &Server) -> usize {
-    server.shard.status().raft_state.voters.len() / 2
+/// The followers that have every acknowledged write of `session`, or of any client. The standalone
+/// port reports this number as the result of `WAIT` and as `connected_slaves`, so that neither
+/// changes when a minority fails.
+pub(super) fn quorum_followers(server: &Server, session: Option<&Session>) -> usize {
+    written_voters(server, session).iter().map(|voters| voters.len() / 2).min().unwrap_or(0)
+}
+
+/// The voters of each shard to which a standalone client has written, or else of all shards.
+fn written_voters(server: &Server, session: Option<&Session>) -> Vec<Vec<NodeId>> {
+    let (cluster, topology) = (&server.gateway.cluster, server.gateway.cluster.view.topology());
+    let is_written = |shard: &Shard| session.is_some_and(|it| it.has_written_to(shard.id));
+    let has_written = topology.shards().iter().any(is_written);
+    let shards = topology.shards().iter().filter(|shard| !has_written || is_written(shard));
+    shards.map(|shard| cluster.leaders.voters_of(shard)).collect()
 }
 
 fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

@@ -3,21 +3,32 @@
 use std::rc::Rc;
 
 use quoris_engine::{Args, CommandError, Result};
+use quoris_gateway::registry::{Merge, NodeReply, Required, ShardMerge};
 use quoris_gateway::{Outcome, node_error};
-use quoris_resp::Writer;
+use quoris_resp::{Reply, Writer};
 use quoris_shard_api::{StopScriptError, parse_spans};
 
-use crate::declare::{Handler, NodeCx};
+use crate::all_nodes::merge;
+use crate::declare::{Handler, NodeCx, Scope};
 
-/// Container name, subcommand name and handler.
-pub(crate) type NodeSubcommand = (&'static str, &'static str, Handler);
+/// Container name, subcommand name, scope and handler.
+pub(crate) type NodeSubcommand = (&'static str, &'static str, Scope, Handler);
 
 /// Subcommands that the engine declares but the node handles, because only it knows the running
 /// script.
 pub(crate) const NODE_SUBCOMMANDS: &[NodeSubcommand] = &[
-    ("script", "kill", |cx, _, _| kill(cx, /* is_function */ false)),
-    ("function", "kill", |cx, _, _| kill(cx, /* is_function */ true)),
-    ("function", "stats", function_stats),
+    ("script", "kill", Scope::AllShards(ShardMerge::OneSucceeded), |cx, _, _| {
+        kill(cx, /* is_function */ false)
+    }),
+    ("function", "kill", Scope::AllShards(ShardMerge::OneSucceeded), |cx, _, _| {
+        kill(cx, /* is_function */ true)
+    }),
+    (
+        "function",
+        "stats",
+        Scope::AllNodes(Merge { combine: merge_stats, required: Required::None }),
+        function_stats,
+    ),
 ];
 
 const NOT_BUSY: CommandError = CommandError::fixed("NOTBUSY No scripts in execution right now.");
@@ -69,4 +80,10 @@ fn function_stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> R
     }
     service.write_function_engines(reply);
     Ok(Outcome::Done)
+}
+
+/// Prefers a node that is running a function.
+fn merge_stats(_: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
+    let is_idle = |reply: &Reply| merge::field(reply, "running_script").is_none_or(Reply::is_null);
+    replies.into_iter().map(|it| it.reply).min_by_key(is_idle).unwrap_or(Reply::Null)
 }

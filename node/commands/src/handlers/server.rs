@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::persistence::save_scope;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::server::Server;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[TIME, SHUTDOWN];
@@ -24,6 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// TIME
 const TIME: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     Spec::new("time", Group::Server, "2.6.0", "Returns the time of day.")
         .tips(&["nondeterministic_output"])
         .flags(Flags::FAST.or(Flags::LOADING).or(Flags::STALE)),
@@ -32,6 +33,7 @@ const TIME: NodeCommand = NodeCommand::infallible(
 
 /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`
 const SHUTDOWN: NodeCommand = NodeCommand::new(
+    Scope::Process,
     Spec::new("shutdown", Group::Server, "1.0.0", "Transfers leadership and stops the node.")
         .redis_difference(
             "Only `SAVE` writes the RDB file: every acknowledged write is already in the log. \

@@ -4,10 +4,12 @@ use quoris_engine::spec::{Flags, Group, Spec, integer};
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::Outcome;
 use quoris_gateway::observe::slowlog::CommandLog;
-use quoris_resp::{Writer, parse_i64};
+use quoris_gateway::registry::NodeReply;
+use quoris_resp::{Reply, Writer, parse_i64};
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::all_nodes::merge;
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[SLOWLOG];
@@ -25,6 +27,7 @@ const SLOWLOG: NodeCommand = NodeCommand::container(
 
 /// `SLOWLOG GET [count]`
 const GET: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::with(merge_entries)),
     Spec::new("get", Group::Server, "2.2.12", "Returns the slow log's entries, newest first.")
         .sub_args(&[integer("count").optional()])
         .flags(FLAGS)
@@ -34,12 +37,14 @@ const GET: NodeCommand = NodeCommand::new(
 );
 
 /// SLOWLOG HELP
-const HELP: NodeCommand = NodeCommand::new(help::spec("6.2.0"), |_, _, reply| {
-    help::write_help(reply, "SLOWLOG", HELP_LINES)
-});
+const HELP: NodeCommand =
+    NodeCommand::new(Scope::Connection, help::spec("6.2.0"), |_, _, reply| {
+        help::write_help(reply, "SLOWLOG", HELP_LINES)
+    });
 
 /// SLOWLOG LEN
 const LEN: NodeCommand = NodeCommand::infallible(
+    Scope::AllNodes(merge::SUM),
     Spec::new("len", Group::Server, "2.2.12", "Returns the number of entries in the slow log.")
         .sub_args(&[])
         .flags(FLAGS)
@@ -49,6 +54,7 @@ const LEN: NodeCommand = NodeCommand::infallible(
 
 /// SLOWLOG RESET
 const RESET: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::ALL_SUCCEEDED),
     Spec::new("reset", Group::Server, "2.2.12", "Clears the slow log.")
         .sub_args(&[])
         .flags(FLAGS)
@@ -69,27 +75,30 @@ const HELP_LINES: &[&str] = &[
     "    Reset the slowlog.",
 ];
 
+const DEFAULT_COUNT: i64 = 10;
+
 pub(super) const COUNT_TOO_LOW: CommandError =
     CommandError::fixed("ERR count should be greater than or equal to -1");
 
 fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let count = match (args.try_get(2), args.len()) {
-        (None, _) => 10,
+        (None, _) => DEFAULT_COUNT,
         (Some(arg), 3) => parse_i64(arg).filter(|count| *count >= -1).ok_or(COUNT_TOO_LOW)?,
         _ => return Err(CommandError::subcommand_syntax("SLOWLOG", &args[1])),
     };
-    write_entries(&cx.gateway.instruments.slowlog.borrow(), count, reply);
+    write_entries(cx, &cx.gateway.instruments.slowlog.borrow(), count, reply);
     Ok(Outcome::Done)
 }
 
 /// Writes the newest `count` entries of a log, or all of them if `count` is negative.
-pub(super) fn write_entries(log: &CommandLog, count: i64, reply: &mut Writer<'_>) {
+pub(super) fn write_entries(cx: &NodeCx<'_>, log: &CommandLog, count: i64, reply: &mut Writer<'_>) {
     let count = usize::try_from(count).map_or(log.len(), |count| count.min(log.len()));
     reply.array(count);
     for entry in log.iter().take(count) {
         reply.array(6);
-        reply.integer(entry.id as i64);
-        reply.integer(entry.at_s as i64);
+        // The time serves as an ID that increases across nodes.
+        reply.integer(if cx.is_merged() { entry.at_us } else { entry.id } as i64);
+        reply.integer((entry.at_us / 1_000_000) as i64);
         reply.integer(entry.duration_or_size as i64);
         reply.array(entry.args.len());
         entry.args.iter().for_each(|arg| reply.bulk(arg));
@@ -101,4 +110,12 @@ pub(super) fn write_entries(log: &CommandLog, count: i64, reply: &mut Writer<'_>
 fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.instruments.slowlog.borrow_mut().clear();
     reply_ok(reply)
+}
+
+pub(super) fn merge_entries(args: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
+    let count = args.try_get(2).and_then(parse_i64).unwrap_or(DEFAULT_COUNT);
+    let mut entries: Vec<_> = merge::elements(replies).collect();
+    entries.sort_by_key(|entry| std::cmp::Reverse(merge::integer_at(entry, 0)));
+    entries.truncate(usize::try_from(count).unwrap_or(usize::MAX));
+    Reply::Array(entries)
 }

@@ -7,7 +7,7 @@ use quoris_gateway::transactions::{CONDITIONS, condition_keys};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[DISCARD, EXEC, MULTI, UNWATCH, WATCH];
 
@@ -16,6 +16,7 @@ const FAST: Flags = BASE_FLAGS.or(Flags::FAST).or(Flags::ALLOW_BUSY);
 
 /// DISCARD
 const DISCARD: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new("discard", Group::Transactions, "2.0.0", "Discards the queued commands.")
         .complexity("O(N), when N is the number of queued commands")
         .flags(FAST),
@@ -24,6 +25,7 @@ const DISCARD: NodeCommand = NodeCommand::new(
 
 /// `EXEC [IFEQ key value | IFNE key value | NX key | XX key …]`
 const EXEC: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new("exec", Group::Transactions, "1.2.0", "Runs the queued commands, all or none.")
         .args(&[CONDITIONS])
         .unlisted_keys(|args| condition_keys(args).collect())
@@ -34,18 +36,21 @@ const EXEC: NodeCommand = NodeCommand::new(
 
 /// MULTI
 const MULTI: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new("multi", Group::Transactions, "1.2.0", "Starts a transaction.").flags(FAST),
     multi,
 );
 
 /// UNWATCH
 const UNWATCH: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new("unwatch", Group::Transactions, "2.2.0", "Stops watching all keys.").flags(FAST),
     unwatch,
 );
 
 /// `WATCH key [key ...]`
 const WATCH: NodeCommand = NodeCommand::new(
+    Scope::Keys,
     Spec::new(
         "watch",
         Group::Transactions,

@@ -368,6 +368,7 @@ impl NodeConfig {
             pubsub: None,
             migrations: None,
             forwarding: None,
+            gateway: None,
             peers,
             admission,
         };

@@ -85,6 +85,12 @@ impl Clients {
         }
     }
 
+    /// Starts the client IDs at a random number below 2^52, so that they differ from those of other
+    /// nodes and earlier processes, and stay exact as floating-point numbers.
+    pub(crate) fn randomize_ids(&self, seed: u64) {
+        self.last_id.set(seed >> 12);
+    }
+
     /// Allocates a client ID.
     pub(crate) fn next_id(&self) -> u64 {
         self.last_id.set(self.last_id.get() + 1);

@@ -5,7 +5,6 @@
 
 use std::cell::RefCell;
 
-use quoris_engine::spec::Flags;
 use quoris_engine::{Args, Run};
 use quoris_resp::encode_command;
 use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
@@ -63,10 +62,8 @@ impl Runner<'_> {
                 setting = Some(as_replicated_write(&self.gateway.config.borrow(), &args)?);
                 UnitKind::Write
             }
-            _ => match leader_command(entry) {
-                Some(kind) => kind,
-                None => return self.wait_for_own_writes(entry),
-            },
+            _ if entry.runs_on_leader() => UnitKind::Node { is_repeatable: false },
+            _ => return self.wait_for_own_writes(entry),
         };
         let is_pipelined = matches!(kind, UnitKind::Read | UnitKind::Write) && setting.is_none();
         if let Some(step) =
@@ -293,16 +290,3 @@ impl Runner<'_> {
 
 /// The internal write that publishes a message through the log.
 const PUBLISH_COMMAND: &[u8] = b"quoris.publish";
-
-/// Returns the kind of a node command that is about the data or the running script, and therefore
-/// runs on the leader.
-fn leader_command(entry: &CommandEntry) -> Option<UnitKind> {
-    let controls_script =
-        matches!(entry.container, Some("script" | "function")) && entry.has(Flags::ALLOW_BUSY);
-    let reads_data = entry.observes_data && entry.container == Some("memory");
-    let name = entry.command.spec.name;
-    if name == "debug" || entry.deletes_keys() || controls_script && name == "kill" {
-        return Some(UnitKind::Node { is_repeatable: false });
-    }
-    (controls_script || reads_data).then_some(UnitKind::Node { is_repeatable: true })
-}

@@ -22,6 +22,7 @@ mod admission;
 mod direct;
 mod expiry;
 mod forward;
+mod remote;
 mod route;
 mod run;
 mod script;
@@ -215,7 +216,7 @@ fn record_sizes(
     let (instruments, request_bytes) = (&gateway.instruments, parsed.end - parsed.start);
     if instruments.tracks_key_usage()
         && let Some(command_index) = parsed.command_index
-        && !is_counted_by_proxy(gateway, session, parsed, reply_bytes)
+        && !is_counted_by_proxy(session, reply_bytes)
     {
         let (bytes_in, bytes_out) = (request_bytes as u64, reply_bytes as u64);
         let usage = ResourceUsage { bytes_in, bytes_out, ..ResourceUsage::default() };
@@ -230,6 +231,7 @@ fn record_sizes(
     for (log, bytes) in logs {
         if log.reaches_threshold(bytes)
             && let Some(command_index) = parsed.command_index
+            && !is_counted_by_proxy(session, reply_bytes)
         {
             let (entry, args) = (gateway.registry.entry(command_index), parsed.args(input));
             let executed = ExecutedCommand {
@@ -244,17 +246,8 @@ fn record_sizes(
     }
 }
 
-/// Whether a command of a standalone client is dispatched a second time on this node, by its proxy.
+/// Whether a command of a standalone client is dispatched a second time, by its proxy.
 #[cold]
-fn is_counted_by_proxy(
-    gateway: &Gateway,
-    session: &Session,
-    parsed: &ParsedCommand,
-    reply_bytes: usize,
-) -> bool {
-    let is_forwarded =
-        session.standalone().is_some() && (reply_bytes == 0 || session.is_in_multi());
-    is_forwarded
-        && gateway.service.replica_state().is_elected
-        && parsed.prepared.is_none_or(|key| gateway.routing.owns(key.slot))
+fn is_counted_by_proxy(session: &Session, reply_bytes: usize) -> bool {
+    session.standalone().is_some() && (reply_bytes == 0 || session.is_in_multi())
 }

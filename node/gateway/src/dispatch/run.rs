@@ -457,7 +457,9 @@ impl<'a> Runner<'a> {
             RouteDecision::Reject(error) => return self.reject(entry, &error, output),
             RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
         }
-        if self.gateway.parked.is_paused(deletes_keys, entry.pauses_as_write) {
+        if self.gateway.parked.is_paused(deletes_keys, entry.pauses_as_write)
+            && !(self.session.is_standalone() && entry.command.spec.name == "unpause")
+        {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
         self.command_count += 1;
@@ -505,7 +507,7 @@ impl<'a> Runner<'a> {
                 let completes_after_eof = deletes_keys
                     || matches!(
                         entry.command.spec.group,
-                        Group::Server | Group::Scripting | Group::PubSub
+                        Group::Server | Group::Scripting | Group::PubSub | Group::Connection
                     );
                 StepResult::ParkAfter(ConnectionState::AsyncCommand { completes_after_eof })
             }

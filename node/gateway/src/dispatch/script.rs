@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Run};
 use quoris_resp::{Writer, encode_command};
 use quoris_shard_api::{FiberResult, parse_spans};
@@ -11,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::run::{RouteDecision, Runner, StepResult};
 use crate::chunk::ParsedCommand;
 use crate::command_timer::CommandTimer;
-use crate::registry::CommandEntry;
+use crate::registry::{CommandEntry, Scope};
 use crate::session::{ConnectionState, Session};
 
 /// A read-only script may run for this long although its client has closed its side, because that
@@ -104,15 +105,20 @@ impl Runner<'_> {
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) -> Option<StepResult> {
+        // A leader decides about a forwarded command. This node's script may belong to another shard.
+        let needs_local_engine = match entry.scope {
+            Scope::ClusterSetting => entry.has(Flags::ADMIN) || self.gateway.is_cluster_wide(entry),
+            scope => matches!(scope, Scope::Process),
+        };
+        if self.session.standalone().is_some() && !needs_local_engine {
+            return None;
+        }
         if self.has_joined_batch {
             return Some(StepResult::ParkAndRetry(ConnectionState::Batch));
         }
         if let Run::Read(_) | Run::Write(_) | Run::Script(_) = entry.command.run
             && !self.session.is_in_multi()
         {
-            if self.session.standalone().is_some() && !self.gateway.is_cluster_wide(entry) {
-                return None;
-            }
             let first_slot = parsed.prepared.map(|key| key.slot);
             match self.route_command(entry, &args, first_slot, entry.command.is_write()) {
                 RouteDecision::Reject(error) => return Some(self.reject(entry, &error, output)),

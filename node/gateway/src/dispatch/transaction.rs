@@ -81,7 +81,8 @@ impl Runner<'_> {
         if self.gateway.parked.is_paused(kind == ItemKind::Write, pauses_as_write) {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
-        if self.has_joined_batch && self.is_batch_full() {
+        let preparation = self.gateway.prepare_for_exec(self.session, entry);
+        if self.has_joined_batch && (preparation.is_some() || self.is_batch_full()) {
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         if self.add_to_transaction(parsed, entry, input, kind, pauses_as_write) {
@@ -91,6 +92,12 @@ impl Runner<'_> {
         self.last_command = Some(entry.command_index);
         if self.session.proxy().is_none() {
             self.reply_in_order(output, |reply| reply.simple("QUEUED"));
+        }
+        if preparation.is_some() {
+            self.session.async_command.replace(preparation);
+            return StepResult::ParkAfter(ConnectionState::AsyncCommand {
+                completes_after_eof: true,
+            });
         }
         StepResult::Next
     }

@@ -40,12 +40,7 @@ impl Instruments {
         executed: &ExecutedCommand<'_>,
     ) {
         if !executed.entry.has(Flags::SKIP_SLOWLOG) {
-            log.log.borrow_mut().add(
-                executed,
-                Source::Client,
-                bytes as u64,
-                self.clock.unix_ms() / 1000,
-            );
+            log.log.borrow_mut().add(executed, Source::Client, bytes as u64, self.clock.unix_us());
         }
     }
 

@@ -34,7 +34,7 @@ use traces::Traces;
 
 use crate::clients::Clients;
 use crate::process::{NoProcess, Process};
-use crate::session::{CloseState, Session};
+use crate::session::Session;
 use crate::socket::Ports;
 use crate::stats::Stats;
 
@@ -71,7 +71,7 @@ pub struct Instruments {
     /// Memory allocated before the first client connected, in bytes.
     pub memory_baseline: Cell<u64>,
     process: RefCell<Rc<dyn Process>>,
-    monitors: RefCell<Vec<Rc<Session>>>,
+    monitors: RefCell<Vec<monitor::Monitor>>,
     is_monitored: Cell<bool>,
     /// The lower of the slow log and latency monitor thresholds.
     slow_threshold: Cell<Duration>,
@@ -220,37 +220,6 @@ impl Instruments {
     pub(crate) fn is_monitored(&self) -> bool {
         self.is_monitored.get()
     }
-
-    /// Whether this client is in `MONITOR` mode.
-    pub fn is_monitor(&self, session: &Session) -> bool {
-        self.is_monitored.get()
-            && self.monitors.borrow().iter().any(|monitor| monitor.id == session.id)
-    }
-
-    /// `MONITOR`.
-    pub fn add_monitor(&self, session: &Rc<Session>) {
-        if !self.is_monitor(session) {
-            self.monitors.borrow_mut().push(Rc::clone(session));
-            self.is_monitored.set(true);
-        }
-    }
-
-    /// `RESET`.
-    pub fn remove_monitor(&self, session: &Session) {
-        self.retain_monitors(|monitor| monitor.id != session.id);
-    }
-
-    /// Disconnects all monitors, which could not be shown every command.
-    pub(crate) fn close_monitors(&self) {
-        self.monitors.borrow().iter().for_each(|monitor| monitor.transport.kill());
-        self.retain_monitors(|_| false);
-    }
-
-    fn retain_monitors(&self, keep: impl Fn(&Session) -> bool) {
-        let mut monitors = self.monitors.borrow_mut();
-        monitors.retain(|monitor| keep(monitor));
-        self.is_monitored.set(!monitors.is_empty());
-    }
 }
 
 /// The caller of a command.
@@ -341,12 +310,11 @@ impl Instruments {
     fn record_duration(&self, executed: &ExecutedCommand<'_>, duration: Duration, source: Source) {
         let flags = executed.entry.command.spec.flags;
         if duration >= self.slowlog_threshold.get() && !flags.has(Flags::SKIP_SLOWLOG) {
-            let now_ms = self.clock.unix_ms();
             self.slowlog.borrow_mut().add(
                 executed,
                 source,
                 duration.as_micros() as u64,
-                now_ms / 1000,
+                self.clock.unix_us(),
             );
         }
         if duration >= self.latency_threshold.get() {
@@ -361,14 +329,6 @@ impl Instruments {
             let now_s = self.clock.unix_ms() / 1000;
             let millis = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
             self.latency.borrow_mut().add(event, millis, now_s);
-        }
-    }
-
-    fn show_to_monitors(&self, executed: &ExecutedCommand<'_>, source: Source) {
-        self.retain_monitors(|monitor| monitor.transport.close_state() == CloseState::Open);
-        let line = monitor::format_line(executed, source, self.clock.unix_us());
-        for session in &*self.monitors.borrow() {
-            self.clients.push(session, |reply| reply.simple(&line));
         }
     }
 

@@ -15,8 +15,8 @@ const ARG_BYTES_MAX: usize = 128;
 pub struct LoggedCommand {
     /// Never reused.
     pub id: u64,
-    /// When it ran, in seconds since the Unix epoch.
-    pub at_s: u64,
+    /// When it ran, in microseconds since the Unix epoch. It differs from that of the previous entry.
+    pub at_us: u64,
     /// Duration in microseconds or size in bytes, depending on the log.
     pub duration_or_size: u64,
     /// The arguments, redacted and truncated.
@@ -41,14 +41,18 @@ impl CommandLog {
         executed: &ExecutedCommand<'_>,
         source: Source,
         amount: u64,
-        at_s: u64,
+        now_us: u64,
     ) {
+        let previous_us = self.entries.front().map(|entry| entry.at_us);
+        let at_us = previous_us
+            .filter(|it| (now_us..now_us + 1000).contains(it))
+            .map_or(now_us, |it| it + 1);
         // As in Redis, script calls have no client. The enclosing script is slower and is
         // logged with one.
         let client = (source == Source::Client).then_some(executed.session);
         let entry = LoggedCommand {
             id: self.next_id,
-            at_s,
+            at_us,
             duration_or_size: amount,
             args: truncate_args(&redacted(&executed.args)),
             peer: client.map(|it| it.endpoint.peer.to_string()).unwrap_or_default(),

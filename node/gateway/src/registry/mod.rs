@@ -1,6 +1,7 @@
 //! The command table: the engine's commands and those that the node handles itself.
 
 mod renamed;
+mod scope;
 
 use std::cell::Cell;
 use std::ops::Deref;
@@ -14,6 +15,7 @@ use quoris_shard_api::CommandInfo;
 
 pub use self::renamed::RenameError;
 pub(crate) use self::renamed::{RenamedCommands, ResolvedName};
+pub use self::scope::{Merge, NodeReply, Required, Scope, ShardMerge};
 
 /// How a command behaves with respect to `MULTI`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +84,7 @@ pub struct CommandEntry {
     /// The node runs it, through [`NodeCommands`](crate::NodeCommands). An engine write with a
     /// handler uses it only if the write is cluster-wide.
     pub has_handler: bool,
+    pub scope: Scope,
 }
 
 impl CommandEntry {
@@ -94,6 +97,14 @@ impl CommandEntry {
     /// Whether a logged command is also a write in Redis, unlike `SCRIPT LOAD` and `CONFIG SET`.
     pub(crate) fn changes_data(&self) -> bool {
         self.pauses_as_write && !self.has(Flags::INTERNAL)
+    }
+
+    /// Whether it is a node command that a standalone client's gateway forwards. The session table
+    /// does not record it, so it must not be sent twice.
+    pub(crate) fn runs_on_leader(&self) -> bool {
+        self.has_handler
+            && self.multi_role != MultiRole::Watch
+            && matches!(self.scope, Scope::Keys | Scope::AllShards(_))
     }
 
     /// Whether it may change a setting that the leader needs for a standalone client.
@@ -128,24 +139,26 @@ pub struct Registry {
 
 impl Registry {
     /// Builds the table from the engine's commands and `node_commands`. Each of those is paired with
-    /// whether it is a container that also runs without a subcommand. `has_handler` is called once
-    /// for each entry, in order.
+    /// whether it is a container that also runs without a subcommand. `handler_scope` is called
+    /// once for each entry, in order, and returns `None` if only the engine runs it.
     pub fn new(
         node_commands: impl Iterator<Item = (&'static Command, bool)>,
-        mut has_handler: impl FnMut(&CommandInfo) -> bool,
+        mut handler_scope: impl FnMut(&CommandInfo) -> Option<Scope>,
     ) -> Self {
         let engine = FAMILIES.iter().copied().flatten().map(|command| (command, false));
         let commands: Vec<_> = engine.chain(node_commands).collect();
         let mut entries = Vec::new();
         let mut push = |command, container| {
             let info = CommandInfo::new(entries.len() as u16, command, container);
-            let has_handler = has_handler(&info);
+            let scope = handler_scope(&info);
+            let has_handler = scope.is_some();
             entries.push(CommandEntry {
                 pauses_as_write: is_paused_as_write(&info),
                 min_engine_version: command.spec.min_engine_version,
                 multi_role: MultiRole::for_command(command, container),
                 direct_access: DirectAccess::for_command(&info).filter(|_| !has_handler),
                 has_handler,
+                scope: scope.unwrap_or_else(|| Scope::of_data_command(&info)),
                 info,
             });
         };
@@ -270,17 +283,19 @@ fn is_paused_as_write(info: &CommandInfo) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quoris_engine::spec::{Group, Spec};
+    use quoris_engine::spec::{Group, Spec, key};
 
     use super::*;
 
     #[test]
     fn new_command_awaits_the_upgrade_and_avoids_the_unchecked_fast_path() {
         static NEW: Command = Command {
-            spec: Spec::new("new", Group::Generic, "0.1.0", "Does nothing.").min_engine_version(2),
+            spec: Spec::new("new", Group::Generic, "0.1.0", "Does nothing.")
+                .args(&[key("key")])
+                .min_engine_version(2),
             run: Run::Write(|_, _, _| Ok(())),
         };
-        let registry = Registry::new([(&NEW, false)].into_iter(), |_| false);
+        let registry = Registry::new([(&NEW, false)].into_iter(), |_| None);
         let entry = registry.entry(registry.index_of(b"new").unwrap());
         assert!(entry.awaits_upgrade(|| 1) && !entry.awaits_upgrade(|| 2));
         assert_eq!(entry.direct_access, None);

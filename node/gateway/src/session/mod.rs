@@ -26,6 +26,7 @@ use futures::future::LocalBoxFuture;
 use quoris_engine::{CommandError, Result};
 use quoris_resp::{RequestParser, Span, Writer};
 use quoris_shard_api::Transaction;
+use quoris_topology::ShardId;
 use quoris_types::{LogIndex, size_class};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -99,7 +100,10 @@ impl ConnectionState {
 
     /// Whether `CLIENT LIST` and `INFO` report the client as blocked.
     pub fn counts_as_blocked(self) -> bool {
-        matches!(self, Self::AsyncCommand { .. } | Self::Blocked { .. } | Self::Paused)
+        matches!(
+            self,
+            Self::AsyncCommand { completes_after_eof: false } | Self::Blocked { .. } | Self::Paused
+        )
     }
 }
 
@@ -135,6 +139,8 @@ pub enum Origin {
     Proxy(Box<Proxy>),
     /// Through the Sentinel port, which has its own commands and channels.
     Sentinel(Box<RefCell<SentinelSubscriptions>>),
+    /// Through another node, which runs one command on all nodes. The session is not listed.
+    Peer,
 }
 
 /// The channels and patterns of a client of the Sentinel port.
@@ -201,6 +207,8 @@ pub struct Session {
     pub(crate) accounting: Accounting,
     /// The log index of its last write.
     pub last_write_index: Cell<Option<LogIndex>>,
+    /// The shards to which it has written through the standalone port.
+    written_shards: RefCell<Vec<ShardId>>,
     pub(crate) state: Cell<ConnectionState>,
     /// The command that has not replied yet; see [`ConnectionState::AsyncCommand`].
     pub(crate) async_command: RefCell<Option<LocalBoxFuture<'static, Result>>>,
@@ -253,6 +261,7 @@ impl Session {
             waits: Waits::default(),
             accounting: Accounting::default(),
             last_write_index: Cell::new(None),
+            written_shards: RefCell::default(),
             state: Cell::default(),
             async_command: RefCell::default(),
             unblock: Cell::default(),
@@ -295,6 +304,16 @@ impl Session {
             self.read_ahead.end();
             self.transport.abandon_output();
         }
+    }
+
+    pub(crate) fn record_write(&self, shard: ShardId) {
+        if !self.has_written_to(shard) {
+            self.written_shards.borrow_mut().push(shard);
+        }
+    }
+
+    pub fn has_written_to(&self, shard: ShardId) -> bool {
+        self.written_shards.borrow().contains(&shard)
     }
 
     pub fn is_sentinel(&self) -> bool {

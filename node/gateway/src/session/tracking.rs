@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use quoris_topology::NodeId;
+
 /// Which keys are tracked for a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
@@ -24,6 +26,8 @@ pub struct ClientTracking {
     pub noloop: bool,
     /// The ID of the client that receives its invalidations; 0 for itself.
     pub redirect: u64,
+    /// The node of that client, unless it is this one.
+    pub redirect_node: Option<NodeId>,
     /// The redirect target has disconnected.
     pub is_redirect_broken: bool,
     /// `CLIENT CACHING` was sent for the next command.

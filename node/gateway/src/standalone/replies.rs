@@ -38,6 +38,7 @@ pub(super) fn on_response(gateway: &Rc<Gateway>, session: &Rc<Session>, response
         return gateway.forwarder.hold(session, &mut client);
     }
     if let Some(shard) = client.shard.filter(|_| response.log_index > 0) {
+        session.record_write(shard);
         if shard == gateway.forwarder.own_shard {
             session.last_write_index.set(Some(LogIndex(response.log_index)));
         }
@@ -62,6 +63,7 @@ pub(super) fn on_executed(gateway: &Rc<Gateway>, session: &Rc<Session>, executed
     gateway.forwarder.stats.recovered_requests.update(|count| count + 1);
     let mut client = state.borrow_mut();
     client.held_since = None;
+    client.shard.inspect(|shard| session.record_write(*shard));
     let replies = group_replies(gateway, session, &mut client, executed);
     drop(client);
     deliver(gateway, session, &replies);

@@ -19,6 +19,7 @@
 //! Invariant: clients are recorded only by ID, and entries for disconnected clients have no effect.
 
 mod prefixes;
+mod redirects;
 mod send;
 mod table;
 
@@ -33,6 +34,7 @@ use quoris_engine::{KeyState, Run};
 use quoris_shard_api::{ShardService, Writers};
 
 use self::prefixes::Prefixes;
+pub(crate) use self::redirects::Redirects;
 use self::send::Invalidation;
 use self::table::Table;
 use crate::clients::Clients;
@@ -44,6 +46,7 @@ pub struct Tracking {
     config: Rc<RefCell<Config>>,
     clients: Rc<Clients>,
     service: Rc<dyn ShardService<Session>>,
+    pub(crate) redirects: Rc<Redirects>,
     client_count: Cell<usize>,
     table: RefCell<Table>,
     prefixes: RefCell<Prefixes>,
@@ -60,11 +63,13 @@ impl Tracking {
         config: Rc<RefCell<Config>>,
         clients: Rc<Clients>,
         service: Rc<dyn ShardService<Session>>,
+        redirects: Redirects,
     ) -> Self {
         Tracking {
             config,
             clients,
             service,
+            redirects: Rc::new(redirects),
             client_count: Cell::default(),
             table: RefCell::default(),
             prefixes: RefCell::default(),
@@ -88,11 +93,6 @@ impl Tracking {
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.client_count.get() > 0
-    }
-
-    /// Returns the number of clients with tracking enabled.
-    pub fn client_count(&self) -> usize {
-        self.client_count.get()
     }
 
     /// Returns the number of keys in the tracking table.
@@ -131,6 +131,7 @@ impl Tracking {
         state.mode = options.mode;
         state.noloop = options.noloop;
         state.redirect = options.redirect;
+        state.redirect_node = None;
         state.is_redirect_broken = false;
         session.tracks_reads.set(state.mode != Mode::Broadcast);
     }
@@ -273,11 +274,14 @@ impl Tracking {
     /// Passes the leader's invalidation of `keys`, or of all keys if there are none, to a standalone
     /// client.
     pub(crate) fn relay(&self, session: &Rc<Session>, keys: &[Bytes]) {
-        if session.tracking.borrow().is_some() && session.standalone().is_some() {
-            let keys: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
-            let invalidation =
-                if keys.is_empty() { Invalidation::Everything } else { Invalidation::Keys(&keys) };
-            send::invalidate(&self.clients, session, &invalidation);
+        let redirect = session.tracking.borrow().as_ref().map(|it| (it.redirect_node, it.redirect));
+        match redirect.filter(|_| session.standalone().is_some()) {
+            Some((Some(node), target)) => self.redirects.send(node, target, keys),
+            Some(_) => {
+                let keys: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
+                send::invalidate(&self.clients, session, &Invalidation::of(&keys));
+            }
+            None => {}
         }
     }
 

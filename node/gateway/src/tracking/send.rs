@@ -18,7 +18,12 @@ pub(super) enum Invalidation<'a> {
     Everything,
 }
 
-impl Invalidation<'_> {
+impl<'a> Invalidation<'a> {
+    /// On the cluster bus, an empty list stands for all keys.
+    pub(super) fn of(keys: &'a [&'a [u8]]) -> Self {
+        if keys.is_empty() { Invalidation::Everything } else { Invalidation::Keys(keys) }
+    }
+
     fn write(&self, reply: &mut Writer<'_>) {
         match self {
             Invalidation::Keys(keys) => {
@@ -58,10 +63,21 @@ pub(super) fn invalidate(
         }
         return;
     }
+    if !send_to_target(clients, redirect, invalidation) {
+        report_broken_redirect(clients, session, redirect);
+    }
+}
+
+/// Sends an invalidation to a redirect target on this node. Returns false if it has disconnected.
+pub(super) fn send_to_target(
+    clients: &Clients,
+    redirect: u64,
+    invalidation: &Invalidation<'_>,
+) -> bool {
     let target =
         clients.get(redirect).filter(|target| target.transport.close_state() != CloseState::Now);
     match target {
-        None => report_broken_redirect(clients, session, redirect),
+        None => return false,
         Some(target) if target.options.protocol.get() == Protocol::Resp3 => {
             push_invalidation(clients, &target, invalidation)
         }
@@ -73,6 +89,7 @@ pub(super) fn invalidate(
         }),
         Some(_) => {}
     }
+    true
 }
 
 fn push_invalidation(clients: &Clients, session: &Rc<Session>, invalidation: &Invalidation<'_>) {
@@ -84,7 +101,7 @@ fn push_invalidation(clients: &Clients, session: &Rc<Session>, invalidation: &In
 }
 
 /// Reports that the redirect target has disconnected, so the client can no longer trust its cache.
-fn report_broken_redirect(clients: &Clients, session: &Rc<Session>, redirect: u64) {
+pub(super) fn report_broken_redirect(clients: &Clients, session: &Rc<Session>, redirect: u64) {
     if let Some(state) = &mut *session.tracking.borrow_mut() {
         state.is_redirect_broken = true;
     }

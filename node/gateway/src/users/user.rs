@@ -352,7 +352,9 @@ mod tests {
         static GET: [Command; 1] = [command("get", Run::Node)];
         static NODE: [Command; 2] =
             [command("config", Run::Container(&GET)), command("select", Run::Node)];
-        Registry::new(NODE.iter().map(|command| (command, false)), |_| false)
+        Registry::new(NODE.iter().map(|command| (command, false)), |_| {
+            Some(crate::registry::Scope::Connection)
+        })
     }
 
     fn split_rules(rules: &str) -> impl Iterator<Item = &[u8]> {

@@ -14,7 +14,8 @@ use quoris_resp::Writer;
 use super::commit::{Edit, commit_change};
 use super::memory::admit_rules;
 use super::subcommand_spec;
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::all_nodes::merge;
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 const PER_USER_COMPLEXITY: &str = "O(N). Where N is the number of configured users.";
 pub(super) const CLUSTER_WIDE_NOTE: &str =
@@ -22,6 +23,7 @@ pub(super) const CLUSTER_WIDE_NOTE: &str =
 
 /// `ACL SETUSER username [rule …]`
 pub(super) const SETUSER: NodeCommand = NodeCommand::new(
+    Scope::ClusterSetting,
     subcommand_spec(
         "setuser",
         "Creates or modifies a user.",
@@ -34,6 +36,7 @@ pub(super) const SETUSER: NodeCommand = NodeCommand::new(
 
 /// `ACL DELUSER username [username …]`
 pub(super) const DELUSER: NodeCommand = NodeCommand::new(
+    Scope::ClusterSetting,
     subcommand_spec("deluser", "Removes users.", &[string("username").multiple()])
         .complexity("O(1) amortized time considering the typical user.")
         .redis_difference(CLUSTER_WIDE_NOTE),
@@ -42,6 +45,7 @@ pub(super) const DELUSER: NodeCommand = NodeCommand::new(
 
 /// ACL LOAD
 pub(super) const LOAD: NodeCommand = NodeCommand::new(
+    Scope::ClusterSetting,
     subcommand_spec(
         "load",
         "Replaces the cluster's users with those in this node's ACL file.",
@@ -57,6 +61,7 @@ pub(super) const LOAD: NodeCommand = NodeCommand::new(
 
 /// ACL SAVE
 pub(super) const SAVE: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::ALL_SUCCEEDED),
     subcommand_spec("save", "Writes the users to this node's ACL file.", &[])
         .complexity(PER_USER_COMPLEXITY),
     save,

@@ -17,7 +17,7 @@ use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[ACL];
@@ -56,6 +56,7 @@ const fn subcommand_spec(name: &'static str, summary: &'static str, args: &'stat
 
 /// `ACL CAT [category]`
 const CAT: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec(
         "cat",
         "Lists the categories of commands, or the commands of one.",
@@ -68,6 +69,7 @@ const CAT: NodeCommand = NodeCommand::new(
 
 /// `ACL GENPASS [bits]`
 const GENPASS: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("genpass", "Generates a random password.", &[integer("bits").optional()])
         .flags(BASE_FLAGS),
     genpass,
@@ -75,7 +77,9 @@ const GENPASS: NodeCommand = NodeCommand::new(
 
 /// ACL HELP
 const HELP: NodeCommand =
-    NodeCommand::new(help::spec("6.0.0"), |_, _, reply| help::write_help(reply, "ACL", HELP_LINES));
+    NodeCommand::new(Scope::Connection, help::spec("6.0.0"), |_, _, reply| {
+        help::write_help(reply, "ACL", HELP_LINES)
+    });
 
 const HELP_LINES: &[&str] = &[
     "CAT [<category>]",

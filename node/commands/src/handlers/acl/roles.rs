@@ -12,7 +12,7 @@ use super::change::{CLUSTER_WIDE_NOTE, commit_edit, remove_principals, rule_erro
 use super::commit::Edit;
 use super::memory::admit_rules;
 use super::users::{write_bulk_array, write_permissions};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 const fn subcommand_spec(name: &'static str, summary: &'static str, args: &'static [Arg]) -> Spec {
     Spec::new(name, Group::Server, "9.2.0", summary)
@@ -23,6 +23,7 @@ const fn subcommand_spec(name: &'static str, summary: &'static str, args: &'stat
 
 /// `ACL SETROLE role [rule …]`
 pub(super) const SETROLE: NodeCommand = NodeCommand::new(
+    Scope::ClusterSetting,
     subcommand_spec(
         "setrole",
         "Creates or modifies a role.",
@@ -34,6 +35,7 @@ pub(super) const SETROLE: NodeCommand = NodeCommand::new(
 
 /// ACL GETROLE role
 pub(super) const GETROLE: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("getrole", "Returns a role's rules and users.", &[string("role")])
         .redis_difference("Permissions apply to all databases, so none are listed."),
     getrole,
@@ -41,6 +43,7 @@ pub(super) const GETROLE: NodeCommand = NodeCommand::infallible(
 
 /// `ACL DELROLE role [role …]`
 pub(super) const DELROLE: NodeCommand = NodeCommand::new(
+    Scope::ClusterSetting,
     subcommand_spec(
         "delrole",
         "Deletes roles that are not assigned to any user.",
@@ -52,6 +55,7 @@ pub(super) const DELROLE: NodeCommand = NodeCommand::new(
 
 /// ACL ROLES
 pub(super) const ROLES: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("roles", "Lists the names of the roles.", &[]),
     |cx, _, reply| write_bulk_array(cx.gateway.acl.acl_table().roles.keys(), reply),
 );

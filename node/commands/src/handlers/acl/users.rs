@@ -7,12 +7,13 @@ use quoris_gateway::{Gateway, Outcome};
 use quoris_resp::Writer;
 
 use super::{ADMIN, BASE_FLAGS, subcommand_spec};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 const PER_USER_COMPLEXITY: &str = "O(N). Where N is the number of configured users.";
 
 /// ACL GETUSER username
 pub(super) const GETUSER: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("getuser", "Describes a user.", &[string("username")]).complexity(
         "O(N). Where N is the number of password, command and pattern rules that the user has.",
     ),
@@ -21,6 +22,7 @@ pub(super) const GETUSER: NodeCommand = NodeCommand::infallible(
 
 /// ACL LIST
 pub(super) const LIST: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("list", "Lists the users with their rules.", &[])
         .complexity(PER_USER_COMPLEXITY),
     list,
@@ -28,18 +30,21 @@ pub(super) const LIST: NodeCommand = NodeCommand::infallible(
 
 /// ACL USERS
 pub(super) const USERS: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("users", "Lists the names of the users.", &[]).complexity(PER_USER_COMPLEXITY),
     |cx, _, reply| write_bulk_array(cx.gateway.acl.acl_table().users.keys(), reply),
 );
 
 /// ACL WHOAMI
 pub(super) const WHOAMI: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("whoami", "Returns the connection's user name.", &[]).flags(BASE_FLAGS),
     |cx, _, reply| reply.bulk(&cx.session.auth.user_name()),
 );
 
 /// `ACL DRYRUN username command [arg …]`
 pub(super) const DRYRUN: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     Spec::new("dryrun", Group::Server, "7.0.0", "Checks whether a user may run a command.")
         .sub_args(&[string("username"), string("command"), string("arg").optional().multiple()])
         .flags(ADMIN),

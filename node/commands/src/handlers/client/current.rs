@@ -9,13 +9,14 @@ use quoris_gateway::trace::TraceParent;
 use quoris_resp::Writer;
 
 use super::{ADMIN, subcommand_spec};
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 use crate::handlers::hello::{check_name, check_name_length, set_name};
 
 const ON_OFF: Arg = one_of("enabled", &[token("on", "ON"), token("off", "OFF")]);
 
 /// `CLIENT CAPA capability [capability …]`
 pub(super) const CAPA: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("capa", "8.0.0", "Announces the client's capabilities.")
         .sub_args(&[string("capability").multiple()])
         .redis_difference("Has no effect: clients are always redirected as in a cluster."),
@@ -24,18 +25,21 @@ pub(super) const CAPA: NodeCommand = NodeCommand::new(
 
 /// CLIENT GETNAME
 pub(super) const GETNAME: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("getname", "2.6.9", "Returns the connection's name."),
     getname,
 );
 
 /// CLIENT ID
 pub(super) const ID: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("id", "5.0.0", "Returns the connection's ID."),
     |cx, _, reply| reply.integer(cx.session.id as i64),
 );
 
 /// CLIENT IMPORT-SOURCE ON|OFF
 pub(super) const IMPORT_SOURCE: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("import-source", "8.1.0", "Marks the connection as one that imports data.")
         .sub_args(&[ON_OFF])
         .redis_difference("Always rejected: there is no import mode."),
@@ -44,6 +48,7 @@ pub(super) const IMPORT_SOURCE: NodeCommand = NodeCommand::new(
 
 /// CLIENT NO-EVICT ON|OFF
 pub(super) const NO_EVICT: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("no-evict", "7.0.0", "Exempts the connection from client eviction.")
         .sub_args(&[ON_OFF])
         .flags(ADMIN),
@@ -52,6 +57,7 @@ pub(super) const NO_EVICT: NodeCommand = NodeCommand::new(
 
 /// CLIENT NO-TOUCH ON|OFF
 pub(super) const NO_TOUCH: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec(
         "no-touch",
         "7.2.0",
@@ -63,6 +69,7 @@ pub(super) const NO_TOUCH: NodeCommand = NodeCommand::new(
 
 /// CLIENT REPLY ON|OFF|SKIP
 pub(super) const REPLY: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("reply", "3.2.0", "Controls whether the server replies to commands.").sub_args(
         &[one_of("action", &[token("on", "ON"), token("off", "OFF"), token("skip", "SKIP")])],
     ),
@@ -71,6 +78,7 @@ pub(super) const REPLY: NodeCommand = NodeCommand::new(
 
 /// CLIENT SETINFO LIB-NAME|LIB-VER|TRACEPARENT value
 pub(super) const SETINFO: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("setinfo", "7.2.0", "Sets information about the client library.")
         .sub_args(&[one_of(
             "attr",
@@ -86,6 +94,7 @@ pub(super) const SETINFO: NodeCommand = NodeCommand::new(
 
 /// CLIENT SETNAME name
 pub(super) const SETNAME: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("setname", "2.6.9", "Names the connection.")
         .sub_args(&[string("connection-name")])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])

@@ -6,15 +6,18 @@ use quoris_engine::options::{self, Keyword};
 use quoris_engine::spec::{block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
+use quoris_gateway::registry::{Merge, NodeReply, Required};
 use quoris_gateway::session::Session;
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::{Reply, Writer, parse_i64};
 
 use super::{ADMIN, ClientType, subcommand_spec};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::all_nodes::merge;
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 /// `CLIENT KILL ip:port | [ID id] [TYPE type] [USER name] [ADDR ip:port] [LADDR ip:port] [SKIPME
 /// yes|no] [MAXAGE seconds]`
 pub(super) const KILL: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(Merge { combine: merge_counts, required: Required::AllUntil(is_conclusive) }),
     subcommand_spec("kill", "2.4.0", "Closes connections.")
         .sub_args(&[one_of(
             "filter",
@@ -141,7 +144,7 @@ fn kill(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     let (own_id, now_ms) = (cx.session.id, cx.gateway.clock.unix_ms());
     let mut victims: Vec<Rc<Session>> = cx.gateway.clients.list();
     victims.retain(|session| filter.matches(session, own_id, now_ms));
-    if is_old_form {
+    if is_old_form && !cx.is_merged() {
         let Some(first) = victims.first().cloned() else { return Err(NO_SUCH_CLIENT) };
         victims = vec![first];
         reply.ok();
@@ -154,6 +157,20 @@ fn kill(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
         .filter(|session| session.id != own_id)
         .for_each(|session| session.transport.kill());
     Ok(if kills_self { Outcome::Close } else { Outcome::Done })
+}
+
+/// An ID or address names one client.
+fn is_conclusive(args: &Args<'_>, reply: &Reply) -> bool {
+    let has_id = || (2..args.len()).step_by(2).any(|index| args.is_keyword(index, "id"));
+    reply.as_integer() > Some(0) && (args.len() == 3 || has_id())
+}
+
+fn merge_counts(args: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
+    match merge::sum(args, replies) {
+        count if args.len() > 3 => count,
+        Reply::Integer(0) => Reply::Error(NO_SUCH_CLIENT.as_str().to_owned()),
+        _ => Reply::Simple("OK".to_owned()),
+    }
 }
 
 #[cfg(test)]

@@ -7,14 +7,17 @@ use quoris_engine::spec::{integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result, error, options};
 use quoris_gateway::Outcome;
 use quoris_gateway::client_info::write_client_line;
+use quoris_gateway::registry::{Merge, NodeReply, Required};
 use quoris_gateway::session::Session;
-use quoris_resp::Writer;
+use quoris_resp::{Reply, Writer};
 
 use super::{ADMIN, ClientType, subcommand_spec};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::all_nodes::merge;
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 /// CLIENT INFO
 pub(super) const INFO: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("info", "6.2.0", "Describes the connection.")
         .tips(&["nondeterministic_output"]),
     |cx, _, reply| write_client_lines(cx, &[Rc::clone(cx.session)], reply),
@@ -22,6 +25,7 @@ pub(super) const INFO: NodeCommand = NodeCommand::new(
 
 /// `CLIENT LIST [TYPE type | ID id ...]`
 pub(super) const LIST: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(Merge { combine: merge_lists, required: Required::None }),
     subcommand_spec("list", "2.4.0", "Describes the clients.")
         .sub_args(&[
             one_of(
@@ -79,4 +83,9 @@ fn write_client_lines(
     }
     reply.verbatim("txt", text.as_bytes());
     Ok(Outcome::Done)
+}
+
+fn merge_lists(_: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
+    let append = |text: String, node: NodeReply| text + node.reply.as_str().unwrap_or_default();
+    merge::text(replies.into_iter().fold(String::new(), append))
 }

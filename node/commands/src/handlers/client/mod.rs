@@ -13,7 +13,7 @@ use quoris_engine::{CommandError, Result};
 use quoris_gateway::session::Session;
 
 use super::help;
-use crate::declare::NodeCommand;
+use crate::declare::{NodeCommand, Scope};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[CLIENT];
@@ -55,6 +55,7 @@ const CLIENT: NodeCommand = NodeCommand::container(
 
 /// CLIENT HELP
 const HELP: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("help", "5.0.0", "Lists the subcommands.")
         .flags(Flags::LOADING.or(Flags::STALE)),
     |_, _, reply| help::write_help(reply, "CLIENT", HELP_LINES),

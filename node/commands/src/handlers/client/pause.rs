@@ -10,13 +10,15 @@ use quoris_resp::{Writer, parse_i64};
 use tokio::time::Instant;
 
 use super::{ADMIN, subcommand_spec};
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::all_nodes::merge;
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 /// About 32 years. The cap keeps the deadline from overflowing.
 const PAUSE_MAX: Duration = Duration::from_secs(1_000_000_000);
 
 /// `CLIENT PAUSE timeout [WRITE | ALL]`
 pub(super) const PAUSE: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::ALL_SUCCEEDED),
     subcommand_spec("pause", "3.0.0", "Suspends command processing.")
         .sub_args(&[
             integer("timeout"),
@@ -28,6 +30,7 @@ pub(super) const PAUSE: NodeCommand = NodeCommand::new(
 
 /// CLIENT UNPAUSE
 pub(super) const UNPAUSE: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(merge::ALL_SUCCEEDED),
     subcommand_spec("unpause", "6.2.0", "Resumes paused clients.")
         .flags(ADMIN)
         .complexity("O(N) Where N is the number of paused clients"),

@@ -4,14 +4,18 @@ use quoris_engine::options::{self, OptionParser};
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
+use quoris_gateway::registry::Required;
 use quoris_gateway::session::{ClientTracking, Mode, Options};
-use quoris_resp::Writer;
+use quoris_resp::{Reply, Writer, encode_command};
+use quoris_shard_api::parse_spans;
 
 use super::subcommand_spec;
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::all_nodes::{incomplete, run_on_peers};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 /// CLIENT CACHING YES|NO
 pub(super) const CACHING: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec(
         "caching",
         "6.0.0",
@@ -23,6 +27,7 @@ pub(super) const CACHING: NodeCommand = NodeCommand::new(
 
 /// CLIENT GETREDIR
 pub(super) const GETREDIR: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec(
         "getredir",
         "6.0.0",
@@ -34,6 +39,7 @@ pub(super) const GETREDIR: NodeCommand = NodeCommand::infallible(
 /// `CLIENT TRACKING ON|OFF [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN]
 /// [OPTOUT] [NOLOOP]`
 pub(super) const TRACKING: NodeCommand = NodeCommand::new(
+    Scope::Special,
     subcommand_spec(
         "tracking",
         "6.0.0",
@@ -54,6 +60,7 @@ pub(super) const TRACKING: NodeCommand = NodeCommand::new(
 
 /// CLIENT TRACKINGINFO
 pub(super) const TRACKINGINFO: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec(
         "trackinginfo",
         "6.2.0",
@@ -192,18 +199,41 @@ fn check_prefixes(prefixes: &[Vec<u8>], current: Option<&ClientTracking>) -> Res
 }
 
 fn tracking(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let sessions = &cx.gateway.clients;
-    let raw = RawOptions::parse(args.options(3), |id| sessions.get(id).is_some())?;
+    let is_local = |id| cx.gateway.clients.get(id).is_some();
+    let raw = RawOptions::parse(args.options(3), |id| is_local(id) || id > 0 && cx.spans_nodes())?;
     match &*args.keyword(2) {
         b"on" => {
             cx.gateway.clients.admit_client_state(cx.session, &args)?;
             let options = raw.validate(cx.session.tracking.borrow().as_deref())?;
+            if options.redirect != 0 && !is_local(options.redirect) {
+                return cx.defer(async move |cx| redirect_to_other_node(cx, options).await);
+            }
             cx.gateway.tracking.start(cx.session, options);
         }
         b"off" => cx.gateway.tracking.stop(cx.session),
         _ => return Err(error::SYNTAX),
     }
     reply_ok(reply)
+}
+
+async fn redirect_to_other_node(cx: &NodeCx<'_>, options: Options) -> Result {
+    let (id, mut request) = (options.redirect.to_string(), Vec::new());
+    encode_command(&mut request, ["client", "list", "id", &id].map(str::as_bytes).into_iter());
+    let spans = parse_spans(&request);
+    let args = Args::new(&request, &spans);
+    let is_listed = |_: &Args<'_>, reply: &Reply| reply.as_bytes().is_some_and(|it| !it.is_empty());
+    let results = run_on_peers(cx.gateway, &args, Required::AllUntil(is_listed)).await;
+    let node = match results.replies.first() {
+        Some((node, reply)) if is_listed(&args, reply) => *node,
+        _ if results.failures.is_empty() => return Err(NO_SUCH_CLIENT),
+        _ => return Err(incomplete(&cx.gateway.cluster, results.failures, "it had no effect")),
+    };
+    cx.gateway.tracking.start(cx.session, options);
+    if let Some(state) = &mut *cx.session.tracking.borrow_mut() {
+        state.redirect_node = Some(node);
+    }
+    cx.gateway.on_client_settings_changed(cx.session);
+    cx.reply(|reply| reply.simple("OK"))
 }
 
 fn caching(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

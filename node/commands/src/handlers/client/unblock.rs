@@ -3,15 +3,21 @@
 use quoris_engine::options::{self, Keyword};
 use quoris_engine::spec::{integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result};
+use quoris_gateway::registry::{Merge, Required};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 use quoris_shard_api::UnblockReason;
 
 use super::{ADMIN, subcommand_spec};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::all_nodes::merge;
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 /// `CLIENT UNBLOCK client-id [TIMEOUT | ERROR]`
 pub(super) const UNBLOCK: NodeCommand = NodeCommand::new(
+    Scope::AllNodes(Merge {
+        combine: merge::sum,
+        required: Required::AllUntil(|_, reply| reply.as_integer() == Some(1)),
+    }),
     subcommand_spec("unblock", "5.0.0", "Unblocks a blocked client.")
         .sub_args(&[
             integer("client-id"),

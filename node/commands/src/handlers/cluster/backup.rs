@@ -17,7 +17,7 @@ use quoris_storage::SnapshotFile;
 use tokio::time::{Instant, sleep};
 
 use super::{extension_spec, failure, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::handlers::map::{Value, write_map};
 use crate::server::Server;
 
@@ -49,6 +49,7 @@ enum BackupTransfer {
 
 /// CLUSTER BACKUP offset
 pub(super) const BACKUP: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("backup", "Takes a snapshot of the shard, for this connection to fetch.")
         .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
         .sub_args(&[integer("offset")])
@@ -58,6 +59,7 @@ pub(super) const BACKUP: NodeCommand = NodeCommand::new(
 
 /// CLUSTER BACKUPINFO
 pub(super) const BACKUPINFO: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("backupinfo", "Returns the leader's log offset, and the users and settings.")
         .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
         .complexity("O(N) where N is the number of users"),
@@ -66,6 +68,7 @@ pub(super) const BACKUPINFO: NodeCommand = NodeCommand::new(
 
 /// CLUSTER BACKUPDATA position
 pub(super) const BACKUPDATA: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("backupdata", "Returns a chunk of the snapshot taken by CLUSTER BACKUP.")
         .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
         .sub_args(&[integer("position")])
@@ -75,6 +78,7 @@ pub(super) const BACKUPDATA: NodeCommand = NodeCommand::new(
 
 /// CLUSTER UNPACK piece
 pub(super) const UNPACK: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("unpack", "Converts an RDB file into the commands that recreate its contents.")
         .redis_difference("Not in Redis: `cluster-cli restore` sends it.")
         .sub_args(&[string("piece")])

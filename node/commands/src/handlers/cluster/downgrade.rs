@@ -6,13 +6,14 @@ use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
 use super::{extension_spec, failure};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 /// CLUSTER DOWNGRADE payload
 ///
 /// Replies with the new payload, 1 if a stream's producer IDs were dropped, and an array of hash
 /// fields alternating with their expiration times.
 pub(super) const DOWNGRADE: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("downgrade", "Converts a DUMP payload to the format of Redis 7.0.")
         .sub_args(&[string("payload")])
         .redis_difference("Not in Redis: `cluster-cli export` sends it.")

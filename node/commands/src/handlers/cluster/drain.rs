@@ -5,7 +5,7 @@ use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
 use super::{extension_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 const SOLE_VOTER: CommandError = CommandError::fixed(
     "ERR This node is the only voter of its shard, so no other node can take over",
@@ -13,6 +13,7 @@ const SOLE_VOTER: CommandError = CommandError::fixed(
 
 /// CLUSTER DRAIN
 pub(super) const DRAIN: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec(
         "drain",
         "Transfers all leadership away from this node and keeps it from being elected.",
@@ -23,6 +24,7 @@ pub(super) const DRAIN: NodeCommand = NodeCommand::new(
 
 /// CLUSTER UNDRAIN
 pub(super) const UNDRAIN: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("undrain", "Allows this node to become a leader again.")
         .redis_difference("Not in Redis."),
     undrain,

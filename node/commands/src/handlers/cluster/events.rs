@@ -7,7 +7,7 @@ use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
 use super::{extension_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::handlers::map::{Value, write_map};
 
 /// Number of records returned without `COUNT` or `SINCE`.
@@ -33,11 +33,15 @@ const fn history_spec(name: &'static str, summary: &'static str) -> Spec {
 }
 
 /// `CLUSTER EVENTS [COUNT count] [SINCE unix-time-ms]`
-pub(super) const EVENTS: NodeCommand =
-    NodeCommand::new(history_spec("events", "Returns the node's event log, oldest first."), events);
+pub(super) const EVENTS: NodeCommand = NodeCommand::new(
+    Scope::Refused,
+    history_spec("events", "Returns the node's event log, oldest first."),
+    events,
+);
 
 /// `CLUSTER SAMPLES [COUNT count] [SINCE unix-time-ms]`
 pub(super) const SAMPLES: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     history_spec("samples", "Returns the node's main metrics for the last week, oldest first."),
     samples,
 );

@@ -20,7 +20,7 @@ use quoris_topology::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{admin_spec, failure, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 const NO_QUORUM: CommandError = CommandError::fixed(
     "ERR This node could not be elected: an election needs a quorum of its shard, even with \
@@ -40,6 +40,7 @@ const MASTER_DOWN: CommandError = CommandError::fixed(quoris_types::FAILOVER_MAS
 
 /// `CLUSTER FAILOVER [FORCE | TAKEOVER]`
 pub(super) const FAILOVER: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     admin_spec("failover", "3.0.0", "Makes a replica the leader of its shard.").redis_difference("Always a lossless leadership transfer. `FORCE` and `TAKEOVER` work without a responsive \
      leader, but not without a quorum.").sub_args(&[one_of(
         "options",

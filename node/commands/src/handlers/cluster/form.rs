@@ -20,7 +20,7 @@ use quoris_topology::Plan;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{admin_spec, extension_spec, failure, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 use crate::server::Server;
 
 /// Limit on how long clients are paused.
@@ -36,6 +36,7 @@ const WRITES_IN_FLIGHT: CommandError =
 
 /// CLUSTER FORM plan
 pub(super) const FORM: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("form", "Joins an empty node to the cluster that a plan describes.")
         .redis_difference("Not in Redis: `cluster-cli create` sends it.")
         .sub_args(&[string("plan")])
@@ -45,6 +46,7 @@ pub(super) const FORM: NodeCommand = NodeCommand::new(
 
 /// CLUSTER PLANKEY
 pub(super) const PLANKEY: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("plankey", "Returns the public key for encrypting a plan for this node.")
         .redis_difference(
             "Not in Redis: `cluster-cli` uses it to keep the plan confidential in transit.",
@@ -54,6 +56,7 @@ pub(super) const PLANKEY: NodeCommand = NodeCommand::new(
 
 /// CLUSTER SAVECONFIG
 pub(super) const SAVECONFIG: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     admin_spec("saveconfig", "3.0.0", "Saves the cluster state to disk.")
         .redis_difference("Does nothing: the cluster state is always persisted."),
     save_config,

@@ -13,7 +13,7 @@ use quoris_topology::health::NodeHealth;
 use tokio::time::timeout;
 
 use super::{info_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::server::Server;
 
 /// No longer than the probes, which run at the same time.
@@ -21,6 +21,7 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// CLUSTER HEALTH
 pub(super) const HEALTH: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     info_spec("health", "7.2.0", "Returns the node's live Raft state as JSON.").redis_difference(
         "Not in Redis. Commits a no-op entry in each Raft group that the node leads; used by \
          `cluster-cli check`.",

@@ -9,7 +9,7 @@ use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
 use super::{admin_spec, info_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 const INVALID_SLOT: CommandError = CommandError::fixed("ERR Invalid slot");
 const INVALID_SLOT_OR_COUNT: CommandError =
@@ -17,6 +17,7 @@ const INVALID_SLOT_OR_COUNT: CommandError =
 
 /// CLUSTER KEYSLOT key
 pub(super) const KEYSLOT: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     info_spec("keyslot", "3.0.0", "Returns the slot of a key.")
         .sub_args(&[string("key")])
         .tips(&[])
@@ -26,6 +27,7 @@ pub(super) const KEYSLOT: NodeCommand = NodeCommand::new(
 
 /// CLUSTER COUNTKEYSINSLOT slot
 pub(super) const COUNTKEYSINSLOT: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     info_spec("countkeysinslot", "3.0.0", "Returns the number of keys in a slot.")
         .sub_args(&[integer("slot")])
         .flags(Flags::STALE)
@@ -35,6 +37,7 @@ pub(super) const COUNTKEYSINSLOT: NodeCommand = NodeCommand::new(
 
 /// CLUSTER GETKEYSINSLOT slot count
 pub(super) const GETKEYSINSLOT: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     info_spec("getkeysinslot", "3.0.0", "Returns keys of a slot.")
         .sub_args(&[integer("slot"), integer("count")])
         .flags(Flags::STALE)
@@ -44,6 +47,7 @@ pub(super) const GETKEYSINSLOT: NodeCommand = NodeCommand::new(
 
 /// `CLUSTER FLUSHSLOT slot [ASYNC | SYNC]`
 pub(super) const FLUSHSLOT: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     admin_spec("flushslot", "9.0.0", "Removes all keys of a slot.")
         .sub_args(&[integer("slot"), FLUSH_MODE])
         .flags(Flags::ADMIN.or(Flags::NO_ASYNC_LOADING))

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::form::join;
 use super::{admin_spec, extension_spec, failure, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 use crate::server::Server;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -52,6 +52,7 @@ const ALREADY_IN_CLUSTER: CommandError = CommandError::fixed(
 /// `CLUSTER INVITE node-id host port bus-port [SHARD shard-id | NEWSHARD] [TLSPORT tls-port] [ZONE
 /// zone] [KEY public-key]`
 pub(super) const INVITE: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("invite", "Records a new node and returns the plan with which it joins.")
         .redis_difference("Not in Redis: `cluster-cli add-node` sends it.")
         .sub_args(&[
@@ -71,6 +72,7 @@ pub(super) const INVITE: NodeCommand = NodeCommand::new(
 
 /// `CLUSTER MEET ip port [cluster-bus-port]`
 pub(super) const MEET: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     admin_spec(
         "meet",
         "3.0.0",
@@ -86,6 +88,7 @@ pub(super) const MEET: NodeCommand = NodeCommand::new(
 
 /// CLUSTER FORGET node-id
 pub(super) const FORGET: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     admin_spec("forget", "3.0.0", "Permanently removes a node from the cluster.")
         .redis_difference(
             "One call applies to all nodes. Rejected if a shard would lose its quorum.",
@@ -96,6 +99,7 @@ pub(super) const FORGET: NodeCommand = NodeCommand::new(
 
 /// `CLUSTER RESET [HARD | SOFT]`
 pub(super) const RESET: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     admin_spec("reset", "3.0.0", "Erases a node that was removed from its cluster.")
         .redis_difference(
             "A removed node always gets a new ID. A claimed node is released and keeps its \
@@ -109,6 +113,7 @@ pub(super) const RESET: NodeCommand = NodeCommand::new(
 
 /// `CLUSTER CLAIM cluster-id [proof] [exempt-node-id]`
 pub(super) const CLAIM: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("claim", "Stops a standalone node from serving until it joins a cluster.")
         .redis_difference(
             "Not in Redis: nodes send it to the address of a member that lost its data.",
@@ -132,6 +137,7 @@ fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
 
 /// CLUSTER SUCCESSOR node-id successor-id
 pub(super) const SUCCESSOR: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("successor", "Records which node is to replace a member.")
         .redis_difference(
             "Not in Redis: `cluster-cli replace-node` sends it, so that it can be rerun.",
@@ -155,6 +161,7 @@ fn successor(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<
 
 /// CLUSTER DEPARTURES
 pub(super) const DEPARTURES: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec(
         "departures",
         "Lists the nodes that were recently removed or are being replaced.",

@@ -19,7 +19,7 @@ use quoris_types::SlotSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{admin_spec, failure, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::server::Server;
 
 const TOPOLOGY_UNAVAILABLE: CommandError =
@@ -38,6 +38,7 @@ const ONE_JOB: &[Arg] = &[string("task-id").after("ID")];
 /// `CLUSTER MIGRATESLOTS SLOTSRANGE start-slot end-slot [start-slot end-slot …] NODE node-id
 /// [SLOTSRANGE …]`
 pub(super) const MIGRATESLOTS: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     admin_spec("migrateslots", "9.0.0", "Migrates slots to the shard of a node.")
         .sub_args(&[block(
             "migration",
@@ -54,6 +55,7 @@ pub(super) const MIGRATESLOTS: NodeCommand = NodeCommand::new(
 
 /// CLUSTER CANCELSLOTMIGRATIONS
 pub(super) const CANCELSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     admin_spec(
         "cancelslotmigrations",
         "9.0.0",
@@ -66,6 +68,7 @@ pub(super) const CANCELSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
 /// `CLUSTER MIGRATION IMPORT start-slot end-slot [start-slot end-slot …] | STATUS [ID task-id |
 /// ALL] | CANCEL ID task-id | CANCEL ALL | PAUSE ID task-id | RESUME ID task-id`
 pub(super) const MIGRATION: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     admin_spec(
         "migration",
         "8.4.0",

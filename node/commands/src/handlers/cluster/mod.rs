@@ -32,7 +32,7 @@ use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::subcommands;
 
 pub const COMMANDS: &[NodeCommand] = &[CLUSTER];
@@ -115,10 +115,10 @@ const fn admin_spec(name: &'static str, since: &'static str, summary: &'static s
         .tips(&[])
 }
 
-/// Returns the cluster handle, or an error with `cluster-enabled no` or on the standalone port.
+/// Returns the cluster handle, or an error with `cluster-enabled no`.
 fn require_cluster(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
     let cluster = &cx.gateway.cluster;
-    if cluster.view.options().is_enabled && !cx.session.is_standalone() {
+    if cluster.view.options().is_enabled {
         Ok(Rc::clone(cluster))
     } else {
         Err(node_error::CLUSTER_DISABLED)
@@ -136,8 +136,11 @@ fn failure(error: impl std::fmt::Display) -> CommandError {
 }
 
 /// CLUSTER HELP
-const HELP: NodeCommand =
-    NodeCommand::new(info_spec("help", "5.0.0", "Lists the subcommands.").tips(&[]), help);
+const HELP: NodeCommand = NodeCommand::new(
+    Scope::Refused,
+    info_spec("help", "5.0.0", "Lists the subcommands.").tips(&[]),
+    help,
+);
 
 const HELP_LINES: &[&str] = &[
     "BACKUP <offset>",

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::{extension_spec, failure};
 use crate::background::storage_faults::is_disk_full;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::server::Server;
 
 /// An archive that is slow or unavailable delays a recovery by at most this long.
@@ -29,6 +29,7 @@ const NOT_PENDING: CommandError = CommandError::fixed("ERR No recovery is in pro
 
 /// CLUSTER RECOVER request
 pub(super) const RECOVER: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("recover", "Performs one step of a disaster recovery.")
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::LOADING).or(Flags::NOSCRIPT))
         .redis_difference("Not in Redis: `cluster-cli recover` sends it.")

@@ -7,7 +7,7 @@ use quoris_gateway::Outcome;
 use quoris_resp::{Writer, parse_i64};
 
 use super::{extension_spec, failure, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 const INVALID_VERSION: CommandError = CommandError::fixed("ERR Invalid secret version");
 const NOT_SEALED: CommandError =
@@ -15,6 +15,7 @@ const NOT_SEALED: CommandError =
 
 /// `CLUSTER SECRET STATUS | ACCEPT version sealed-secret | PRESENT version | RETIRE version`
 pub(super) const SECRET: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("secret", "Performs one phase of a cluster secret rotation on this node.")
         .redis_difference("Not in Redis: `cluster-cli rotate-secret` sends it.")
         .sub_args(&[

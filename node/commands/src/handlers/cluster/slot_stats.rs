@@ -12,7 +12,7 @@ use quoris_resp::Writer;
 use quoris_shard::KeyView;
 
 use super::{failure, info_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::server::Server;
 
 /// Number of keys whose memory is measured for one reply. Beyond that, each slot's usage is
@@ -44,6 +44,7 @@ const ARGUMENTS: &[Arg] = &[one_of(
 
 /// `CLUSTER SLOT-STATS SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]`
 pub(super) const SLOT_STATS: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     info_spec("slot-stats", "8.2.0", "Returns usage statistics for the slots of the node's shard.")
         .arity(-4)
         .sub_args(ARGUMENTS)

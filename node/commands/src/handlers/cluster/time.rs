@@ -10,7 +10,7 @@ use quoris_shard::ResetTimeError;
 use tokio::time::timeout;
 
 use super::extension_spec;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 const NOT_THE_LEADER: CommandError =
     CommandError::fixed("ERR You should send CLUSTER RESETTIME to a master");
@@ -22,6 +22,7 @@ const UNFINISHED: CommandError =
 
 /// CLUSTER RESETTIME
 pub(super) const RESETTIME: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec("resettime", "Sets the shard's time back to the leader's clock.")
         .redis_difference("Not in Redis. Returns by how many milliseconds the time was set back."),
     reset_time,

@@ -6,13 +6,13 @@ use quoris_engine::{CommandError, Result};
 use quoris_gateway::Outcome;
 
 use super::{admin_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 /// Declares subcommands that always fail: `NAME = spec => "error reply";`.
 macro_rules! unsupported_commands {
     ($($(#[$doc:meta])* $name:ident = $spec:expr => $text:literal;)*) => {
         $($(#[$doc])* pub(super) const $name: NodeCommand =
-            NodeCommand::new($spec, |cx, _, _| reject(cx, CommandError::fixed($text)));)*
+            NodeCommand::new(Scope::Refused, $spec, |cx, _, _| reject(cx, CommandError::fixed($text)));)*
     };
 }
 

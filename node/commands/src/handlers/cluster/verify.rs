@@ -5,13 +5,14 @@ use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
 use super::{extension_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 const NOT_THE_LEADER: CommandError =
     CommandError::fixed("ERR You should send CLUSTER VERIFY to a master");
 
 /// CLUSTER VERIFY
 pub(super) const VERIFY: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     extension_spec(
         "verify",
         "Verifies that the replicas of the node's shard have identical state.",

@@ -11,7 +11,7 @@ use quoris_topology::NodeId;
 use quoris_topology::format::{Field, Liveness, ShardEntry, SlotsEntry, SlotsNode};
 
 use super::{failure, info_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 /// Flags of the administrative views.
 const ADMIN: Flags = Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE);
@@ -19,6 +19,7 @@ const NODE_ID: &[Arg] = &[string("node-id")];
 
 /// CLUSTER SLOTS
 pub(super) const SLOTS: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     info_spec("slots", "3.0.0", "Lists ranges of slots with the nodes that serve them.")
         .complexity("O(N) where N is the total number of Cluster nodes"),
     slots,
@@ -26,6 +27,7 @@ pub(super) const SLOTS: NodeCommand = NodeCommand::new(
 
 /// CLUSTER SHARDS
 pub(super) const SHARDS: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     info_spec("shards", "7.0.0", "Lists the shards with their slots and nodes.")
         .complexity("O(N) where N is the total number of cluster nodes"),
     shards,
@@ -33,31 +35,40 @@ pub(super) const SHARDS: NodeCommand = NodeCommand::new(
 
 /// CLUSTER NODES
 pub(super) const NODES: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     info_spec("nodes", "3.0.0", "Lists the nodes, one line each.")
         .complexity("O(N) where N is the total number of Cluster nodes"),
     nodes,
 );
 
 /// CLUSTER INFO
-pub(super) const INFO: NodeCommand =
-    NodeCommand::new(info_spec("info", "3.0.0", "Returns the state of the cluster."), info);
+pub(super) const INFO: NodeCommand = NodeCommand::new(
+    Scope::Refused,
+    info_spec("info", "3.0.0", "Returns the state of the cluster."),
+    info,
+);
 
 /// CLUSTER MYID
-pub(super) const MYID: NodeCommand =
-    NodeCommand::new(info_spec("myid", "3.0.0", "Returns the node's ID.").tips(&[]), my_id);
+pub(super) const MYID: NodeCommand = NodeCommand::new(
+    Scope::Refused,
+    info_spec("myid", "3.0.0", "Returns the node's ID.").tips(&[]),
+    my_id,
+);
 
 /// CLUSTER MYSHARDID
 pub(super) const MYSHARDID: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     info_spec("myshardid", "7.2.0", "Returns the ID of the node's shard."),
     my_shard_id,
 );
 
 /// CLUSTER REPLICAS node-id
 pub(super) const REPLICAS: NodeCommand =
-    NodeCommand::new(replicas_spec("replicas", "5.0.0"), replicas);
+    NodeCommand::new(Scope::Refused, replicas_spec("replicas", "5.0.0"), replicas);
 
 /// CLUSTER SLAVES node-id
-pub(super) const SLAVES: NodeCommand = NodeCommand::new(replicas_spec("slaves", "3.0.0"), replicas);
+pub(super) const SLAVES: NodeCommand =
+    NodeCommand::new(Scope::Refused, replicas_spec("slaves", "3.0.0"), replicas);
 
 const fn replicas_spec(name: &'static str, since: &'static str) -> Spec {
     info_spec(name, since, "Lists the replicas of a master, one line each.")
@@ -68,6 +79,7 @@ const fn replicas_spec(name: &'static str, since: &'static str) -> Spec {
 
 /// CLUSTER LINKS
 pub(super) const LINKS: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     info_spec("links", "7.0.0", "Lists the cluster bus connections.")
         .complexity("O(N) where N is the total number of Cluster nodes"),
     links,
@@ -75,6 +87,7 @@ pub(super) const LINKS: NodeCommand = NodeCommand::new(
 
 /// CLUSTER COUNT-FAILURE-REPORTS node-id
 pub(super) const COUNT_FAILURE_REPORTS: NodeCommand = NodeCommand::new(
+    Scope::Refused,
     info_spec(
         "count-failure-reports",
         "3.0.0",

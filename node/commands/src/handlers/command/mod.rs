@@ -13,7 +13,7 @@ use quoris_gateway::registry::Registry;
 use quoris_resp::Writer;
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[COMMAND];
@@ -41,16 +41,18 @@ const COMMAND: NodeCommand = NodeCommand::container(
         .tips(UNORDERED),
     subcommands![COUNT, DOCS, GETKEYS, GETKEYSANDFLAGS, HELP, INFO, LIST],
 )
-.with_default_handler(describe_all);
+.with_default_handler(Scope::Connection, describe_all);
 
 /// COMMAND COUNT
 const COUNT: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("count", "2.8.13", "Counts the commands."),
     |cx, _, reply| reply.count(commands(&cx.gateway.registry).count()),
 );
 
 /// `COMMAND DOCS [command-name ...]`
 const DOCS: NodeCommand = NodeCommand::infallible(
+    Scope::Connection,
     subcommand_spec("docs", "7.0.0", "Returns the documentation of commands.")
         .sub_args(NAMES)
         .complexity(PER_COMMAND_COMPLEXITY)
@@ -60,6 +62,7 @@ const DOCS: NodeCommand = NodeCommand::infallible(
 
 /// `COMMAND GETKEYS command [arg ...]`
 const GETKEYS: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("getkeys", "2.8.13", "Extracts the keys from a command.")
         .sub_args(COMMAND_WITH_ARGS)
         .complexity(PER_ARGUMENT_COMPLEXITY),
@@ -68,6 +71,7 @@ const GETKEYS: NodeCommand = NodeCommand::new(
 
 /// `COMMAND GETKEYSANDFLAGS command [arg ...]`
 const GETKEYSANDFLAGS: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec(
         "getkeysandflags",
         "7.0.0",
@@ -79,13 +83,15 @@ const GETKEYSANDFLAGS: NodeCommand = NodeCommand::new(
 );
 
 /// COMMAND HELP
-const HELP: NodeCommand =
-    NodeCommand::new(subcommand_spec("help", "5.0.0", "Lists the subcommands."), |_, _, reply| {
-        help::write_help(reply, "COMMAND", HELP_LINES)
-    });
+const HELP: NodeCommand = NodeCommand::new(
+    Scope::Connection,
+    subcommand_spec("help", "5.0.0", "Lists the subcommands."),
+    |_, _, reply| help::write_help(reply, "COMMAND", HELP_LINES),
+);
 
 /// `COMMAND INFO [command-name ...]`
 const INFO: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("info", "2.8.13", "Describes commands.")
         .sub_args(NAMES)
         .complexity(PER_COMMAND_COMPLEXITY)
@@ -95,6 +101,7 @@ const INFO: NodeCommand = NodeCommand::new(
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`
 const LIST: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("list", "7.0.0", "Lists command names.")
         .sub_args(&[one_of(
             "filterby",

@@ -13,12 +13,13 @@ use quoris_resp::{Writer, parse_double, parse_i64};
 use quoris_shard::ReloadError;
 
 use super::help;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[DEBUG];
 
 /// `DEBUG subcommand [arg ...]`
 const DEBUG: NodeCommand = NodeCommand::new(
+    Scope::Keys,
     Spec::new("debug", Group::Server, "1.0.0", "A container for debugging commands.")
         .redis_difference("Supports the subcommands that `DEBUG HELP` lists.")
         .args(&[string("subcommand"), string("arg").optional().multiple()])
@@ -34,6 +35,9 @@ const SLEEP_MAX: Duration = Duration::from_mins(1);
 
 const FORBIDDEN: CommandError = CommandError::fixed(
     "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.",
+);
+const ONE_SHARD: CommandError = CommandError::fixed(
+    "ERR this DEBUG subcommand would cover only one of several shards; use the cluster port",
 );
 const UNKNOWN_RELOAD_OPTION: CommandError =
     CommandError::fixed("ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.");
@@ -96,6 +100,11 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Err(FORBIDDEN);
     }
     match (&*args.keyword(1), args.len()) {
+        (b"digest" | b"reload" | b"loadaof" | b"pause-cron" | b"set-active-expire", _)
+            if cx.session.is_standalone() && !cx.gateway.cluster.view.is_single_shard() =>
+        {
+            return Err(ONE_SHARD);
+        }
         (b"help", 2) => return help::write_help(reply, "DEBUG", HELP_LINES),
         (b"sleep", 3) => {
             sleep(cx, &args[2]);

@@ -2,12 +2,19 @@
 
 use quoris_gateway::session::{ConnectionState, Session};
 
-use super::{Section, fields};
+use super::{Rule, Section, fields};
 
 pub(super) const SECTION: Section = Section {
     fields: FIELDS,
     zero_fields: &["cluster_connections"],
-    ..Section::new("clients", "Clients")
+    exceptions: &[
+        ("client_recent_max_input_buffer", Rule::Max),
+        ("client_recent_max_output_buffer", Rule::Max),
+        ("quoris_forwarding_connected", Rule::Gateway),
+        ("quoris_forwarding_sessions", Rule::SumOfLeaders),
+        ("quoris_forwarding_stored_bytes", Rule::SumOfLeaders),
+    ],
+    ..Section::new("clients", "Clients", Rule::Sum)
 };
 
 fields! { FIELDS:
@@ -15,7 +22,7 @@ fields! { FIELDS:
     "maxclients" => |cx| cx.config.maxclients(),
     "client_recent_max_input_buffer" => |cx| max_over_clients(cx.gateway, Session::input_bytes),
     "client_recent_max_output_buffer" => |cx| max_over_clients(cx.gateway, |session| session.transport.output_bytes()),
-    "tracking_clients" => |cx| cx.gateway.tracking.client_count(),
+    "tracking_clients" => |cx| count_clients(cx.gateway, |session| session.tracking.borrow().is_some()),
     "pubsub_clients" => |cx| count_clients(cx.gateway, Session::is_subscriber),
     "blocked_clients" => |cx| count_clients(cx.gateway, |session| session.state().counts_as_blocked()),
     "watching_clients" => |cx| count_clients(cx.gateway, |session| cx.gateway.service.watch_status(session.id).is_some()),

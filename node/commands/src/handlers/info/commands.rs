@@ -1,22 +1,22 @@
 //! The `commandstats`, `errorstats` and `latencystats` sections of `INFO`.
 
-use super::Section;
 use super::context::InfoContext;
 use super::writer::InfoWriter;
+use super::{Rule, Section};
 
 pub(super) const STATS: Section = Section {
     is_default: false,
     lines: write_command_stats,
-    ..Section::new("commandstats", "Commandstats")
+    ..Section::new("commandstats", "Commandstats", Rule::Sum)
 };
 
 pub(super) const ERRORS: Section =
-    Section { lines: write_error_stats, ..Section::new("errorstats", "Errorstats") };
+    Section { lines: write_error_stats, ..Section::new("errorstats", "Errorstats", Rule::Sum) };
 
 pub(super) const LATENCIES: Section = Section {
     is_default: false,
     lines: write_latency_stats,
-    ..Section::new("latencystats", "Latencystats")
+    ..Section::new("latencystats", "Latencystats", Rule::Max)
 };
 
 fn write_command_stats(cx: &InfoContext<'_>, out: &mut InfoWriter) {

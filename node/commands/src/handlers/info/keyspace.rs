@@ -4,13 +4,13 @@ use quoris_shard::KeyCount;
 
 use super::context::InfoContext;
 use super::writer::InfoWriter;
-use super::{Section, fields};
+use super::{Rule, Section, fields};
 
 pub(super) const SECTION: Section =
-    Section { lines: write_databases, ..Section::new("keyspace", "Keyspace") };
+    Section { lines: write_databases, ..Section::new("keyspace", "Keyspace", Rule::SumOfShards) };
 
 pub(super) const CLUSTER: Section =
-    Section { fields: FIELDS, ..Section::new("cluster", "Cluster") };
+    Section { fields: FIELDS, ..Section::new("cluster", "Cluster", Rule::Gateway) };
 
 fields! { FIELDS:
     "cluster_enabled" => |cx| cx.is_cluster(),

@@ -6,7 +6,7 @@
 use quoris_engine::ScriptingStats;
 
 use super::context::{human_bytes, ratio};
-use super::{Section, fields};
+use super::{Rule, Section, fields};
 use crate::server::Server;
 
 pub(super) const SECTION: Section = Section {
@@ -20,7 +20,7 @@ pub(super) const SECTION: Section = Section {
         "mem_aof_buffer",
         "mem_overhead_db_hashtable_rehashing",
     ],
-    ..Section::new("memory", "Memory")
+    ..Section::new("memory", "Memory", Rule::FullestShard)
 };
 
 fields! { FIELDS:

@@ -9,6 +9,7 @@ mod commands;
 mod context;
 mod keyspace;
 mod memory;
+mod merge;
 pub(crate) mod metrics;
 mod persistence;
 mod replication;
@@ -17,20 +18,23 @@ mod stats;
 mod value;
 mod writer;
 
-use quoris_engine::Args;
 use quoris_engine::options::Keyword;
 use quoris_engine::spec::{Categories, Flags, Group, Spec, string};
+use quoris_engine::{Args, Result};
+use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
 use self::context::InfoContext;
+use self::merge::{Report, Rule};
 use self::value::FieldValue;
 use self::writer::InfoWriter;
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[INFO];
 
 /// `INFO [section ...]`
-const INFO: NodeCommand = NodeCommand::infallible(
+const INFO: NodeCommand = NodeCommand::new(
+    Scope::Special,
     Spec::new("info", Group::Server, "1.0.0", "Returns information and statistics about the node.")
         .redis_difference("Fields about the log and the shard begin with `quoris_`.")
         .args(&[string("section").optional().multiple()])
@@ -69,12 +73,24 @@ struct Section {
     zero_fields: &'static [&'static str],
     /// Appends lines whose number varies, such as one per database.
     lines: fn(&InfoContext<'_>, &mut InfoWriter),
+    /// How the standalone port merges its fields, and the fields that have another rule.
+    rule: Rule,
+    exceptions: &'static [(&'static str, Rule)],
 }
 
 impl Section {
     /// A default section without any content.
-    const fn new(name: &'static str, title: &'static str) -> Self {
-        Section { name, title, is_default: true, fields: &[], zero_fields: &[], lines: |_, _| {} }
+    const fn new(name: &'static str, title: &'static str, rule: Rule) -> Self {
+        Section {
+            name,
+            title,
+            is_default: true,
+            fields: &[],
+            zero_fields: &[],
+            lines: |_, _| {},
+            rule,
+            exceptions: &[],
+        }
     }
 }
 
@@ -95,17 +111,40 @@ const SECTIONS: &[Section] = &[
     keyspace::SECTION,
 ];
 
-fn info(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
-    let section_names: Vec<&[u8]> = args.from(1).collect();
-    reply.verbatim("txt", render_sections(cx, &section_names).as_bytes());
+fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let names: Vec<&[u8]> = args.from(1).collect();
+    let sections: Vec<_> = SECTIONS.iter().filter(|section| is_selected(section, &names)).collect();
+    if !cx.spans_nodes() || sections.iter().all(|section| section.rule == Rule::Gateway) {
+        reply.verbatim("txt", render_node(cx, sections).as_bytes());
+        return Ok(Outcome::Done);
+    }
+    let refreshed = cx.server.peer_reports.refresh(cx.gateway);
+    if cx.session.in_exec.get() {
+        reply.verbatim("txt", render_cluster(cx, &sections).as_bytes());
+        return Ok(Outcome::Done);
+    }
+    cx.defer(async move |cx| {
+        refreshed.await;
+        let text = render_cluster(cx, &sections);
+        cx.reply(|reply| reply.verbatim("txt", text.as_bytes()))
+    })
 }
 
-/// Renders the sections that the arguments select, in the standard order.
-fn render_sections(cx: &NodeCx<'_>, section_names: &[&[u8]]) -> String {
+fn render_cluster(cx: &NodeCx<'_>, sections: &[&Section]) -> String {
+    let (view, mut texts) = (&cx.gateway.cluster.view, cx.server.peer_reports.recent());
+    let missing_count = view.peer_ids().len().saturating_sub(texts.len());
+    texts.insert(0, (view.local_id(), render_node(cx, SECTIONS).into()));
+    let topology = view.topology();
+    let host = |node| topology.node(node).map_or("", |it| &it.host);
+    let reports: Vec<_> = texts.iter().map(|(node, it)| Report::parse(host(*node), it)).collect();
+    merge::render(sections, &reports, missing_count)
+}
+
+fn render_node(cx: &NodeCx<'_>, sections: impl IntoIterator<Item = &'static Section>) -> String {
     let is_standalone = cx.session.is_standalone();
     let cx = InfoContext { is_standalone, ..InfoContext::collect(cx.server) };
     let mut out = InfoWriter::default();
-    for section in SECTIONS.iter().filter(|section| is_selected(section, section_names)) {
+    for section in sections {
         out.begin_section(section.title);
         for Field(name, value) in section.fields {
             if let Some(value) = value(&cx) {
@@ -147,6 +186,7 @@ mod tests {
             for name in names.chain(section.zero_fields) {
                 assert!(seen.insert(name), "{name} is declared twice");
             }
+            assert!(section.exceptions.iter().all(|(name, _)| seen.contains(name)));
         }
     }
 

@@ -9,7 +9,7 @@ use quoris_types::LogIndex;
 
 use super::context::InfoContext;
 use super::value::FieldValue;
-use super::{Section, fields};
+use super::{Rule, Section, fields};
 use crate::saves::SaveKind;
 
 pub(super) const SECTION: Section = Section {
@@ -26,7 +26,7 @@ pub(super) const SECTION: Section = Section {
         "module_fork_in_progress",
         "module_fork_last_cow_size",
     ],
-    ..Section::new("persistence", "Persistence")
+    ..Section::new("persistence", "Persistence", Rule::Gateway)
 };
 
 fields! { FIELDS:

@@ -8,11 +8,14 @@ use quoris_types::{LogIndex, LogPosition};
 
 use super::context::InfoContext;
 use super::writer::InfoWriter;
-use super::{Section, fields};
+use super::{Rule, Section, fields};
 use crate::handlers::replication::quorum_followers;
 
-pub(super) const SECTION: Section =
-    Section { fields: FIELDS, lines: write_replicas, ..Section::new("replication", "Replication") };
+pub(super) const SECTION: Section = Section {
+    fields: FIELDS,
+    lines: write_replicas,
+    ..Section::new("replication", "Replication", Rule::Gateway)
+};
 
 fields! { FIELDS:
     "role" => |cx| if is_master(cx) { "master" } else { "slave" },
@@ -31,7 +34,7 @@ fields! { FIELDS:
     "replica_announced" => |cx| if_replica(cx, true),
     "connected_slaves" => |cx| {
         let listed = known_followers(cx).count() + cx.server.psync.replicas().len();
-        if cx.is_standalone { quorum_followers(cx.server) } else { listed }
+        if cx.is_standalone { quorum_followers(cx.server, None) } else { listed }
     },
     "min_slaves_good_slaves" => |cx| cx.gateway.min_replicas.good_followers(),
     "master_failover_state" => |_| "no-failover",

@@ -7,19 +7,23 @@ use quoris_engine::REDIS_VERSION;
 use super::context::InfoContext;
 use super::value::FieldValue;
 use super::writer::InfoWriter;
-use super::{Section, fields};
+use super::{Rule, Section, fields};
 
 pub(super) const SECTION: Section = Section {
     fields: SERVER,
     zero_fields: &["io_threads_active"],
     lines: write_listeners,
-    ..Section::new("server", "Server")
+    ..Section::new("server", "Server", Rule::Gateway)
 };
 
-pub(super) const CPU: Section = Section { fields: TIMES, ..Section::new("cpu", "CPU") };
+pub(super) const CPU: Section = Section {
+    fields: TIMES,
+    exceptions: &[("used_cpu_sys", Rule::SumOfProcesses), ("used_cpu_user", Rule::SumOfProcesses)],
+    ..Section::new("cpu", "CPU", Rule::Sum)
+};
 
 /// Always empty, as on a Redis without modules.
-pub(super) const MODULES: Section = Section::new("modules", "Modules");
+pub(super) const MODULES: Section = Section::new("modules", "Modules", Rule::Gateway);
 
 /// Redis's LRU clock counts seconds in 24 bits.
 const LRU_CLOCK_MAX: u64 = (1 << 24) - 1;

@@ -8,7 +8,7 @@ use quoris_gateway::session::Kind;
 use super::context::InfoContext;
 use super::value::FieldValue;
 use super::writer::InfoWriter;
-use super::{Section, fields};
+use super::{Rule, Section, fields};
 
 pub(super) const SECTION: Section = Section {
     fields: FIELDS,
@@ -38,11 +38,21 @@ pub(super) const SECTION: Section = Section {
         "reply_buffer_expands",
     ],
     lines: write_background_tasks,
-    ..Section::new("stats", "Stats")
+    exceptions: &[
+        ("blessed_keys", Rule::SumOfShards),
+        ("expired_keys", Rule::SumOfLeaders),
+        ("expired_subkeys", Rule::SumOfLeaders),
+        ("evicted_keys", Rule::SumOfLeaders),
+        ("keyspace_hits", Rule::SumOfLeaders),
+        ("keyspace_misses", Rule::SumOfLeaders),
+        ("quoris_changes", Rule::SumOfLeaders),
+        ("instantaneous_eventloop_duration_usec", Rule::Max),
+    ],
+    ..Section::new("stats", "Stats", Rule::Sum)
 };
 
 pub(super) const HOTKEYS: Section =
-    Section { lines: hotkeys, ..Section::new("hotkeys", "Hotkeys") };
+    Section { lines: hotkeys, ..Section::new("hotkeys", "Hotkeys", Rule::Max) };
 
 /// Empty before the first `HOTKEYS START` and after `HOTKEYS RESET`. The overhead of tracking is
 /// not measured.

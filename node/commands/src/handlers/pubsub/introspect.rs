@@ -8,7 +8,7 @@ use quoris_gateway::session::Kind;
 use quoris_resp::Writer;
 
 use super::{FLAGS, SHARD_CHANNEL, pubsub_spec};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::handlers::help;
 use crate::subcommands;
 
@@ -25,6 +25,7 @@ const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'sta
 
 /// `PUBSUB CHANNELS [pattern]`
 const CHANNELS: NodeCommand = NodeCommand::new(
+    Scope::Special,
     subcommand_spec("channels", "2.8.0", "Lists the channels that have subscribers.")
         .sub_args(&[pattern("pattern").optional()])
         .complexity("O(N) where N is the number of active channels, and assuming constant time pattern matching (relatively short channels and patterns)"),
@@ -33,6 +34,7 @@ const CHANNELS: NodeCommand = NodeCommand::new(
 
 /// PUBSUB HELP
 const HELP: NodeCommand = NodeCommand::new(
+    Scope::Connection,
     subcommand_spec("help", "6.2.0", "Lists the subcommands.")
         .flags(Flags::LOADING.or(Flags::STALE)),
     |_, _, reply| help::write_help(reply, "PUBSUB", HELP_LINES),
@@ -40,12 +42,14 @@ const HELP: NodeCommand = NodeCommand::new(
 
 /// PUBSUB NUMPAT
 const NUMPAT: NodeCommand = NodeCommand::infallible(
+    Scope::Special,
     subcommand_spec("numpat", "2.8.0", "Counts the patterns that have subscribers."),
     |cx, _, reply| reply.count(cx.gateway.pubsub.names(cx.session, Kind::Pattern, None).len()),
 );
 
 /// `PUBSUB NUMSUB [channel [channel ...]]`
 const NUMSUB: NodeCommand = NodeCommand::new(
+    Scope::Special,
     subcommand_spec("numsub", "2.8.0", "Counts the subscribers of channels.")
         .sub_args(&[string("channel").optional().multiple()])
         .complexity("O(N) for the NUMSUB subcommand, where N is the number of requested channels"),
@@ -54,6 +58,7 @@ const NUMSUB: NodeCommand = NodeCommand::new(
 
 /// `PUBSUB SHARDCHANNELS [pattern]`
 const SHARDCHANNELS: NodeCommand = NodeCommand::new(
+    Scope::Special,
     subcommand_spec("shardchannels", "7.0.0", "Lists the shard channels that have subscribers.")
         .sub_args(&[pattern("pattern").optional()])
         .complexity("O(N) where N is the number of active shard channels, and assuming constant time pattern matching (relatively short shard channels)."),
@@ -62,6 +67,7 @@ const SHARDCHANNELS: NodeCommand = NodeCommand::new(
 
 /// `PUBSUB SHARDNUMSUB [shardchannel [shardchannel ...]]`
 const SHARDNUMSUB: NodeCommand = NodeCommand::new(
+    Scope::Special,
     subcommand_spec("shardnumsub", "7.0.0", "Counts the subscribers of shard channels.")
         .sub_args(&[SHARD_CHANNEL.optional().multiple()])
         .complexity("O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels"),

@@ -8,10 +8,11 @@ use quoris_gateway::session::{Kind, ReplyMode};
 use quoris_resp::Writer;
 
 use super::{FLAGS, SHARD_CHANNEL, pubsub_spec, shard_channels};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 /// PUBLISH channel message
 pub(super) const PUBLISH: NodeCommand = NodeCommand::new(
+    Scope::Special,
     pubsub_spec("publish", "2.0.0", "Sends a message to the subscribers of a channel.")
         .args(&[string("channel"), string("message")])
         .channels(Channels::One)
@@ -22,6 +23,7 @@ pub(super) const PUBLISH: NodeCommand = NodeCommand::new(
 
 /// SPUBLISH shardchannel message
 pub(super) const SPUBLISH: NodeCommand = NodeCommand::new(
+    Scope::Special,
     pubsub_spec("spublish", "7.0.0", "Sends a message to the subscribers of a shard channel.")
         .args(&[SHARD_CHANNEL, string("message")])
         .keys(shard_channels(0))

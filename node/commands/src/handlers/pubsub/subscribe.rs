@@ -9,7 +9,7 @@ use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
 use super::{FLAGS, SHARD_CHANNEL, pubsub_spec, shard_channels};
-use crate::declare::{NodeCommand, NodeCx};
+use crate::declare::{NodeCommand, NodeCx, Scope};
 
 const fn subscription_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     pubsub_spec(name, since, summary).flags(FLAGS.or(Flags::NOSCRIPT))
@@ -17,6 +17,7 @@ const fn subscription_spec(name: &'static str, since: &'static str, summary: &'s
 
 /// `SUBSCRIBE channel [channel ...]`
 pub(super) const SUBSCRIBE: NodeCommand = NodeCommand::new(
+    Scope::Special,
     subscription_spec("subscribe", "2.0.0", "Subscribes to channels.")
         .args(&[string("channel").multiple()])
         .channels(Channels::All)
@@ -26,6 +27,7 @@ pub(super) const SUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// `PSUBSCRIBE pattern [pattern ...]`
 pub(super) const PSUBSCRIBE: NodeCommand = NodeCommand::new(
+    Scope::Special,
     subscription_spec("psubscribe", "2.0.0", "Subscribes to all channels that match a pattern.")
         .args(&[pattern("pattern").multiple()])
         .channels(Channels::Patterns)
@@ -35,6 +37,7 @@ pub(super) const PSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// `SSUBSCRIBE shardchannel [shardchannel ...]`
 pub(super) const SSUBSCRIBE: NodeCommand = NodeCommand::new(
+    Scope::Special,
     subscription_spec("ssubscribe", "7.0.0", "Subscribes to shard channels.")
         .args(&[SHARD_CHANNEL.multiple()])
         .keys(shard_channels(-1))
@@ -45,6 +48,7 @@ pub(super) const SSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// `UNSUBSCRIBE [channel [channel ...]]`
 pub(super) const UNSUBSCRIBE: NodeCommand = NodeCommand::new(
+    Scope::Special,
     subscription_spec("unsubscribe", "2.0.0", "Unsubscribes from channels.")
         .args(&[string("channel").optional().multiple()])
         .complexity("O(N) where N is the number of clients already subscribed to a channel."),
@@ -53,6 +57,7 @@ pub(super) const UNSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// `PUNSUBSCRIBE [pattern [pattern ...]]`
 pub(super) const PUNSUBSCRIBE: NodeCommand = NodeCommand::new(
+    Scope::Special,
     subscription_spec("punsubscribe", "2.0.0", "Unsubscribes from patterns.")
         .args(&[pattern("pattern").optional().multiple()])
         .complexity("O(N+M) where N is the number of patterns the client is already subscribed and M is the number of total patterns subscribed in the system (by any client)."),
@@ -61,6 +66,7 @@ pub(super) const PUNSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// `SUNSUBSCRIBE [shardchannel [shardchannel ...]]`
 pub(super) const SUNSUBSCRIBE: NodeCommand = NodeCommand::new(
+    Scope::Special,
     subscription_spec("sunsubscribe", "7.0.0", "Unsubscribes from shard channels.")
         .args(&[SHARD_CHANNEL.optional().multiple()])
         .keys(shard_channels(-1))

@@ -1,0 +1,192 @@
+//! Runs a command of a standalone client on all nodes, and merges their replies (ADR 69).
+//!
+//! The gateway runs the command first, so an invalid one changes no node. The other nodes then run it
+//! in parallel. It is not atomic: if some fail, the error names them.
+
+pub(crate) mod merge;
+
+use std::fmt::Write as _;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use quoris_cluster::Cluster;
+use quoris_engine::{Args, CommandError, Result, error};
+use quoris_gateway::registry::{Merge, NodeReply, Required};
+use quoris_gateway::remote::{CallError, RemoteCommand};
+use quoris_gateway::{Gateway, Outcome, node_error};
+use quoris_resp::{Protocol, Reply, Writer, encode_command};
+use quoris_shard_api::parse_spans;
+use quoris_topology::NodeId;
+use quoris_topology::format::Liveness;
+use tokio::time::timeout;
+
+use crate::declare::{AnyHandler, NodeCx};
+
+/// Runs a command whose `handler` replies at once.
+pub(crate) fn run(
+    cx: &mut NodeCx<'_>,
+    command_index: u16,
+    handler: AnyHandler,
+    merge: Merge,
+    args: Args<'_>,
+) -> Result<Outcome> {
+    if cx.session.in_exec.get() {
+        return Err(node_error::NOT_IN_EXEC);
+    }
+    let mut output = Vec::new();
+    let mut writer =
+        Writer::new(&mut output, Protocol::Resp3).with_limit(reply_bytes_max(cx.gateway));
+    let closes = match handler.run(cx, args, &mut writer)? {
+        Outcome::Done => false,
+        Outcome::Close => true,
+        _ => unreachable!("a command for all nodes replies at once"),
+    };
+    let (false, Ok(Some((local, _)))) = (writer.is_truncated(), Reply::parse(&output)) else {
+        return Err(error::REPLY_TOO_LARGE);
+    };
+    // `rename-command` can differ between nodes.
+    let (entry, mut request) = (cx.gateway.registry.entry(command_index), Vec::new());
+    let mut arguments: Vec<_> = args.from(0).collect();
+    arguments[0] = entry.container.unwrap_or(entry.command.spec.name).as_bytes();
+    encode_command(&mut request, arguments.into_iter());
+    cx.defer(async move |cx| {
+        let (cluster, spans) = (&cx.gateway.cluster, parse_spans(&request));
+        let args = Args::new(&request, &spans);
+        let mut results = match merge.required {
+            Required::AllUntil(is_conclusive) if is_conclusive(&args, &local) => Results::default(),
+            required => run_on_peers(cx.gateway, &args, required).await,
+        };
+        results.replies.push((cluster.view.local_id(), local));
+        if closes {
+            cx.session.transport.close_after_reply();
+        }
+        let reply = results.merge(cluster, merge, &args)?;
+        cx.reply(|writer| write_reply(&reply, writer))
+    })
+}
+
+/// One node's share of the memory for a reply.
+pub(crate) fn reply_bytes_max(gateway: &Gateway) -> usize {
+    gateway.service.output_bytes_max() / gateway.cluster.view.topology().nodes().len().max(1)
+}
+
+#[derive(Default)]
+pub(crate) struct Results {
+    pub(crate) replies: Vec<(NodeId, Reply)>,
+    /// The error reply of each node that has failed, or `None` if it is unreachable.
+    pub(crate) failures: Vec<(NodeId, Option<String>)>,
+}
+
+/// Runs a command on all other nodes. After a conclusive reply, returns only that.
+pub(crate) async fn run_on_peers(
+    gateway: &Gateway,
+    args: &Args<'_>,
+    required: Required,
+) -> Results {
+    let (cluster, is_optional) = (&gateway.cluster, matches!(required, Required::None));
+    let mut command = RemoteCommand::new(args.from(0), reply_bytes_max(gateway));
+    let mut nodes = cluster.view.peer_ids();
+    if is_optional {
+        nodes.retain(|node| cluster.monitor.health_of(*node).liveness != Liveness::Failed);
+    } else {
+        command.require_user_version(cluster.view.topology().user_version());
+    }
+    let timing = cluster.peers.timing();
+    let limit = if is_optional { timing.rpc_timeout() } else { timing.quorum_timeout() };
+    let command = &command;
+    let call = |node| async move { (node, timeout(limit, command.run(cluster, node)).await) };
+    let mut calls: FuturesUnordered<_> = nodes.into_iter().map(call).collect();
+    let mut results = Results::default();
+    while let Some((node, result)) = calls.next().await {
+        match (result.unwrap_or(Err(CallError::Unreachable)), required) {
+            (Ok(Reply::Error(text)), _) => results.failures.push((node, Some(text))),
+            (Ok(reply), Required::AllUntil(is_conclusive)) if is_conclusive(args, &reply) => {
+                return Results { replies: vec![(node, reply)], failures: Vec::new() };
+            }
+            (Ok(reply), _) => results.replies.push((node, reply)),
+            (Err(CallError::NotRunning), _) | (Err(_), Required::None) => {}
+            (Err(CallError::Unreachable), _) => results.failures.push((node, None)),
+        }
+    }
+    results
+}
+
+impl Results {
+    fn merge(mut self, cluster: &Cluster, merge: Merge, args: &Args<'_>) -> Result<Reply> {
+        let topology = cluster.view.topology();
+        let shard_of = |node| topology.node(node).map_or(cluster.view.shard_id(), |it| it.shard);
+        let is_leader = |node| cluster.leaders.leader_of(shard_of(node)) == Some(node);
+        self.replies.sort_by_key(|(node, _)| (!is_leader(*node), *node));
+        let mut effect = format!(
+            "it was executed on {} of {} nodes",
+            self.replies.len(),
+            topology.nodes().len()
+        );
+        let replies = self.replies.into_iter().map(|(node, reply)| NodeReply {
+            address: address_of(cluster, node),
+            shard: shard_of(node),
+            reply,
+        });
+        match ((merge.combine)(args, replies.collect()), &self.failures[..]) {
+            (Reply::Error(text), []) => Err(CommandError::text(text)),
+            (reply, []) => Ok(reply),
+            (_, [(_, Some(text)), ..]) if matches!(merge.required, Required::None) => {
+                Err(CommandError::text(text.clone()))
+            }
+            (reply, _) => {
+                if let Reply::Integer(result) = reply {
+                    let _ = write!(effect, ", with the result {result}");
+                }
+                Err(incomplete(cluster, self.failures, &effect))
+            }
+        }
+    }
+}
+
+/// The error of a command that has failed on some nodes. `effect` says what has happened anyway.
+pub(crate) fn incomplete(
+    cluster: &Cluster,
+    failures: impl IntoIterator<Item = (NodeId, Option<String>)>,
+    effect: &str,
+) -> CommandError {
+    let describe = |(node, error): (NodeId, Option<String>)| {
+        format!("{} ({})", address_of(cluster, node), error.as_deref().unwrap_or("no reply"))
+    };
+    let mut nodes: Vec<_> = failures.into_iter().map(describe).collect();
+    nodes.sort();
+    CommandError::text(format!(
+        "ERR the command was not confirmed by {}; {effect}",
+        nodes.join(", ")
+    ))
+}
+
+fn address_of(cluster: &Cluster, id: NodeId) -> String {
+    match cluster.view.topology().node(id) {
+        Some(node) => quoris_gateway::host_and_port(&node.host, node.client_port(node.port == 0)),
+        None => id.to_string(),
+    }
+}
+
+/// Encodes a reply in the client's protocol.
+fn write_reply(reply: &Reply, writer: &mut Writer<'_>) {
+    match reply {
+        Reply::Simple(text) => writer.simple(text),
+        Reply::Error(text) => writer.error(text),
+        Reply::Integer(value) => writer.integer(*value),
+        Reply::Double(value) => writer.double(*value),
+        Reply::Bulk(bytes) => writer.bulk(bytes),
+        Reply::Verbatim(_, text) => writer.verbatim("txt", text),
+        Reply::Array(elements) => {
+            writer.array(elements.len());
+            elements.iter().for_each(|element| write_reply(element, writer));
+        }
+        Reply::Map(pairs) => {
+            writer.map(pairs.len());
+            pairs
+                .iter()
+                .flat_map(|(key, value)| [key, value])
+                .for_each(|it| write_reply(it, writer));
+        }
+        // These commands use no other types.
+        _ => writer.null(),
+    }
+}

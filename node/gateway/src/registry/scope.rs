@@ -1,0 +1,109 @@
+//! What a command concerns on the standalone port, where the cluster appears as one server.
+//!
+//! There is no default, so a command cannot answer from the client's gateway by accident. The model
+//! is Redis's `request_policy` and `response_policy` tips, which leave this work to clients. On the
+//! cluster port, every command concerns the node that receives it.
+
+use quoris_engine::Args;
+use quoris_engine::spec::Flags;
+use quoris_resp::Reply;
+use quoris_shard_api::{CommandInfo, Keys};
+use quoris_topology::ShardId;
+
+/// Where a command of a standalone client runs.
+#[derive(Clone, Copy, Debug)]
+pub enum Scope {
+    /// On the gateway, because it concerns the connection or has the same reply on every node.
+    Connection,
+    /// On the leader of the one shard that holds its keys.
+    Keys,
+    /// On the leader of any shard, because all have the same reply.
+    AnyShard,
+    /// On the leaders, in such a way that every slot is covered once, even during a migration.
+    AllSlots(ShardMerge),
+    /// On every leader, including those without slots.
+    AllShards(ShardMerge),
+    /// On every node, because each has its own clients, logs and statistics.
+    AllNodes(Merge),
+    /// On the gateway, whose handler involves the other nodes in its own way.
+    Special,
+    /// On the gateway, which changes state that is replicated to all nodes.
+    ClusterSetting,
+    /// On the gateway, because it deliberately concerns that process or its files.
+    Process,
+    /// Nowhere. The client gets the error of a Redis server without cluster support.
+    Refused,
+}
+
+/// How the replies of several shards become one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShardMerge {
+    Sum,
+    Concatenate,
+    FirstNotNull,
+    AllSucceeded,
+    OneSucceeded,
+    /// The conjunction of arrays of 0 and 1.
+    LogicalAnd,
+    /// One shard replies, which the first argument after the command's name selects.
+    Cursor,
+}
+
+/// How the replies of several nodes become one.
+#[derive(Clone, Copy, Debug)]
+pub struct Merge {
+    /// Receives at least one reply, and no errors. Those of leaders come first.
+    pub combine: fn(&Args<'_>, Vec<NodeReply>) -> Reply,
+    pub required: Required,
+}
+
+/// The nodes without whose reply a command fails. A node that is not running is never required.
+#[derive(Clone, Copy, Debug)]
+pub enum Required {
+    All,
+    /// All, unless the function finds that one reply is conclusive.
+    AllUntil(fn(&Args<'_>, &Reply) -> bool),
+    /// For reports on which applications depend during an outage.
+    None,
+}
+
+/// One node's reply, in RESP3.
+#[derive(Clone, Debug)]
+pub struct NodeReply {
+    /// The node's cluster port, as `host:port`.
+    pub address: String,
+    pub shard: ShardId,
+    pub reply: Reply,
+}
+
+impl Scope {
+    /// Returns the scope of a command that the engine declares.
+    ///
+    /// # Panics
+    /// If the command has no keys and is not listed here.
+    pub fn of_data_command(info: &CommandInfo) -> Scope {
+        match (info.container.unwrap_or_default(), info.command.spec.name) {
+            _ if info.keys != Keys::None => Scope::Keys,
+            ("", "swapdb") => Scope::Keys,
+            ("", "dbsize") => Scope::AllSlots(ShardMerge::Sum),
+            ("", "keys") => Scope::AllSlots(ShardMerge::Concatenate),
+            ("", "randomkey") => Scope::AllSlots(ShardMerge::FirstNotNull),
+            ("", "flushdb" | "flushall") => Scope::AllSlots(ShardMerge::AllSucceeded),
+            ("" | "bless", "scan") => Scope::AllSlots(ShardMerge::Cursor),
+            ("script", "exists") => Scope::AllShards(ShardMerge::LogicalAnd),
+            ("script", "load" | "flush") | ("", "quoris.setting") => {
+                Scope::AllShards(ShardMerge::AllSucceeded)
+            }
+            ("script", "kill" | "show") | ("function", "kill") => {
+                Scope::AllShards(ShardMerge::OneSucceeded)
+            }
+            ("function", "delete" | "flush" | "load" | "restore") => Scope::ClusterSetting,
+            ("function", "dump" | "list" | "stats")
+            | ("script", "debug")
+            | ("", "pfselftest")
+            | (_, "help") => Scope::AnyShard,
+            _ if info.has(Flags::INTERNAL) => Scope::Refused,
+            _ => panic!("{} has no keys and declares no scope", info.full_name()),
+        }
+    }
+}

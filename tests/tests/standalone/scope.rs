@@ -1,0 +1,248 @@
+//! Server commands on the standalone port cover all nodes, whichever gateway receives them.
+
+use std::collections::BTreeSet;
+
+use quoris_resp::Reply;
+use quoris_tests::client::{info, query_text};
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::subprocess::cli;
+use quoris_tests::wait;
+
+use super::shards::{connect, fill, start};
+use super::{ARGUMENTS, Client};
+
+fn connect_to_each(cluster: &Cluster) -> [Client; 3] {
+    [0, 1, 2].map(|node| connect(cluster, node))
+}
+
+/// Repeats `command` until its reply contains all of `parts`.
+fn wait_for_parts(client: &mut Client, command: &str, parts: &[&str]) {
+    wait::until(&format!("{command} has {parts:?}"), || {
+        let reply = client.call(command);
+        parts.iter().all(|part| reply.contains(part)).then_some(())
+    });
+}
+
+#[test]
+fn server_commands_cover_one_shard() {
+    check_server_commands(&start(1, 3, &["--slowlog-log-slower-than", "0"]));
+}
+
+#[test]
+fn server_commands_cover_three_shards() {
+    check_server_commands(&start(3, 1, &["--slowlog-log-slower-than", "0"]));
+}
+
+fn check_server_commands(cluster: &Cluster) {
+    check_statistics(cluster);
+    check_logs(cluster);
+    check_clients(cluster);
+    check_pause(cluster);
+    check_redirects(cluster);
+}
+
+fn check_statistics(cluster: &Cluster) {
+    let (mut clients, mut monitor) = (connect_to_each(cluster), connect(cluster, 1));
+    clients[2].call("SET a 0; SET b 0; SET c 0");
+    let reset = "CONFIG RESETSTAT; SLOWLOG RESET; HOTKEYS START METRICS 1 NET";
+    assert_eq!(clients[0].call(reset), "OK; OK; OK");
+    assert_eq!(monitor.call("MONITOR"), "OK");
+    for client in &mut clients {
+        for (name, key) in [("INCR", "a"), ("INCR", "b"), ("GET", "c"), ("ECHO", "x")] {
+            client.call(&format!("{name} {key}"));
+            let line = monitor.read(1);
+            assert!(line.ends_with(&format!("] {name:?} {key:?}")), "{line}");
+        }
+    }
+    for client in &mut clients {
+        let fields = [
+            "cmdstat_incr:calls=6,",
+            "cmdstat_get:calls=3,",
+            "cmdstat_echo:calls=3,",
+            "cmdstat_slowlog|reset:calls=1,",
+            "db0:keys=3,",
+            "blocked_clients:0",
+            "quoris_standalone_clients:4",
+            "quoris_missing_nodes:0",
+        ];
+        wait_for_parts(client, "MULTI; INFO all; EXEC", &fields);
+        wait_for_parts(client, "INFO all", &fields);
+        assert!(client.call("LATENCY HISTOGRAM incr set").starts_with("[incr [calls 6 "));
+        assert!(client.call("MEMORY STATS").contains("keys.count 3 "));
+        let report = client.call("HOTKEYS GET");
+        let (_, ranking) = report.split_once("by-net-bytes [").expect("it has a ranking");
+        assert_eq!(ranking.split(' ').step_by(2).collect::<BTreeSet<_>>(), ["a", "b", "c"].into());
+    }
+    let local = query_text(cluster.nodes[0].address(), "INFO commandstats");
+    assert!(local.contains("cmdstat_echo:calls=1,"), "{local}");
+}
+
+fn check_logs(cluster: &Cluster) {
+    let mut clients = connect_to_each(cluster);
+    let value = "v".repeat(1 << 20);
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.call(&format!("AUTH nobody{number} wrong"));
+        client.0.call(&["SET", "a", &value]).unwrap();
+    }
+    assert_eq!(clients[1].call("SLOWLOG RESET"), "OK");
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.call(&format!("SET b {number}"));
+    }
+    let log = clients[0].call("SLOWLOG GET 3");
+    let values: Vec<_> = log.split("[SET b ").skip(1).map(|rest| &rest[..1]).collect();
+    assert_eq!(values, ["2", "1", "0"], "{log}");
+    for client in &mut clients {
+        assert_eq!(client.call("COMMANDLOG LEN large-request"), "3");
+        assert_eq!(client.call("ACL LOG").matches("username nobody").count(), 3);
+    }
+    assert_eq!(clients[0].call("ACL LOG RESET; ACL LOG"), "OK; []");
+    clients[0].call("HELLO 3");
+    assert!(matches!(clients[0].0.call(&["CLIENT", "LIST"]), Ok(Reply::Verbatim(..))));
+}
+
+fn check_clients(cluster: &Cluster) {
+    let (mut admin, mut clients) = (connect(cluster, 0), connect_to_each(cluster));
+    let ids = clients.each_mut().map(|client| client.call("CLIENT ID"));
+    assert!(ids.iter().all(|id| id.parse::<u64>().unwrap() < 1 << 53));
+    for (client, id) in clients.iter_mut().zip(&ids) {
+        client.send("BLPOP queue 0");
+        wait_for_parts(&mut admin, &format!("CLIENT LIST ID {id}"), &["flags=b"]);
+        assert_eq!(admin.call(&format!("CLIENT UNBLOCK {id}")), "1");
+        assert_eq!(client.read(1), "nil");
+        assert_eq!(admin.call(&format!("CLIENT KILL ID {id}")), "1");
+        client.assert_closed();
+    }
+    assert_eq!(admin.call("ACL SETUSER app on >secret +@all"), "OK");
+    let mut clients = connect_to_each(cluster);
+    clients.iter_mut().for_each(|client| client.wait_for("AUTH app secret", "OK"));
+    assert_eq!(
+        admin.call("MULTI; CLIENT KILL USER app; EXEC"),
+        "OK; QUEUED; [ERR This command cannot be part of a transaction]"
+    );
+    assert_eq!(clients[1].call("CLIENT KILL USER app SKIPME no"), "3");
+    clients.iter_mut().for_each(Client::assert_closed);
+    admin.send("CLIENT REPLY SKIP; CLIENT LIST; CLIENT KILL 10.0.0.1:1");
+    admin.0.shutdown_write().unwrap();
+    assert_eq!(admin.read(1), "ERR No such client");
+}
+
+fn check_pause(cluster: &Cluster) {
+    let [mut admin, mut publisher, mut other] = connect_to_each(cluster);
+    assert_eq!(admin.call("CLIENT PAUSE 1000000 WRITE"), "OK");
+    publisher.send("PUBLISH news hello");
+    wait_for_parts(&mut other, "INFO clients", &["quoris_paused_clients:1"]);
+    assert_eq!(admin.call("CLIENT PAUSE 1000000 ALL"), "OK");
+    assert_eq!(other.call("CLIENT UNPAUSE"), "OK");
+    assert_eq!(publisher.read(1), "0");
+}
+
+fn check_redirects(cluster: &Cluster) {
+    let [mut reader, mut target, mut writer] = connect_to_each(cluster);
+    let id = target.call("CLIENT ID");
+    target.call("SUBSCRIBE __redis__:invalidate");
+    assert!(reader.call("HELLO 3; CLIENT TRACKING ON REDIRECT 1").ends_with("does not exist"));
+    assert_eq!(reader.call(&format!("CLIENT TRACKING ON REDIRECT {id}")), "OK");
+    for key in ["a", "b", "c"] {
+        reader.call(&format!("EXISTS {key}"));
+        writer.call(&format!("DEL {key}"));
+        assert_eq!(target.read(1), format!("[message __redis__:invalidate [{key}]]"));
+    }
+    reader.call("GET a");
+    assert_eq!(writer.call(&format!("CLIENT KILL ID {id}; SET a 1")), "1; OK");
+    assert_eq!(reader.read(1), format!("[tracking-redir-broken {id}]"));
+}
+
+#[test]
+fn hung_node_is_reported_and_stopped_node_is_skipped() {
+    let mut cluster = start(1, 3, &[]);
+    let [first, _, last] = cluster.members_of("a")[..] else { panic!("there are three nodes") };
+    let [mut admin, mut victim, mut monitor, mut reader] =
+        [first; 4].map(|it| connect(&cluster, it));
+    let mut target = connect(&cluster, last);
+    let id = target.call("CLIENT ID");
+    reader.call(&format!("CLIENT TRACKING ON REDIRECT {id}; GET a"));
+    victim.call("SUBSCRIBE news");
+    cluster.nodes[last].signal("-STOP");
+    monitor.send("MONITOR");
+    let error = format!(
+        "ERR the command was not confirmed by {} (no reply)",
+        cluster.nodes[last].address()
+    );
+    assert_eq!(
+        admin.call("SET a 1; CLIENT KILL TYPE pubsub"),
+        format!("OK; {error}; it was executed on 2 of 3 nodes, with the result 1")
+    );
+    assert_eq!(monitor.read(1), format!("{error}; it had no effect"));
+    reader.assert_closed();
+    assert!(admin.call("CLIENT LIST").contains("cmd=client|list"));
+    wait_for_parts(&mut admin, "INFO", &["quoris_missing_nodes:1", "db0:keys=1,"]);
+
+    cluster.nodes[last].kill();
+    assert_eq!(monitor.call("SLOWLOG RESET; MONITOR"), "OK; OK");
+    cluster.nodes[last].restart();
+    let mut client = connect(&cluster, last);
+    let [old, new] = [id, client.call("CLIENT ID")].map(|id| id.parse::<u64>().unwrap());
+    assert!(old.abs_diff(new) > 1_000_000);
+    wait::until("the monitor sees the restarted node", || {
+        client.call("ECHO back");
+        let mut lines = std::iter::from_fn(|| monitor.0.try_reply().unwrap());
+        lines.find(|line| line.as_str().is_some_and(|line| line.contains("back")))
+    });
+}
+
+#[test]
+fn shard_of_the_gateway_does_not_stand_for_the_cluster() {
+    let arguments =
+        ["--busy-reply-threshold", "10", "--script-time-limit", "0", "--maxmemory", "50mb"];
+    let cluster = start(2, 1, &arguments);
+    let (own, other) = (cluster.leader_of("b"), cluster.leader_of("a"));
+    let (address, mut client) = (cluster.nodes[own].address(), connect(&cluster, own));
+    client.call("SETRANGE a 9000000 x");
+    wait::until("INFO shows the fullest shard", || {
+        info::<u64>(cluster.nodes[own].standalone_address(), "used_memory_dataset")
+            .filter(|bytes| *bytes > 9_000_000)
+    });
+
+    let keys = fill(&mut client, 10);
+    keys.iter().for_each(|key| drop(client.call(&format!("BLESS SET {key} NO-EVICT"))));
+    let (mut cursor, mut found) = ("0".to_owned(), BTreeSet::new());
+    while cursor != "0" || found.is_empty() {
+        let page = client.call(&format!("BLESS SCAN {cursor} NO-EVICT")).replace(['[', ']'], "");
+        let mut words = page.split_whitespace().map(str::to_owned);
+        cursor = words.next().unwrap();
+        found.extend(words);
+        assert!(cursor != "0" || found == keys, "{found:?}");
+    }
+
+    let mut script = Client::connect(address);
+    script.send("EVAL_RO \"while true do end\" 1 b");
+    wait::until("the script runs", || {
+        query_text(address, "GET b").starts_with("BUSY").then_some(())
+    });
+    assert_eq!(client.call("SELECT 1; PING; MULTI; SET a 1; EXEC"), "OK; PONG; OK; QUEUED; [OK]");
+    assert!(client.call("GET b").starts_with("BUSY"));
+    for node in [own, other] {
+        let command =
+            "CONFIG RESETSTAT; CONFIG GET hz; MEMORY STATS; INFO keyspace; FUNCTION STATS";
+        wait_for_parts(
+            &mut connect(&cluster, node),
+            command,
+            &["OK; [hz", "db1:keys=1,", "; BUSY"],
+        );
+    }
+    assert_eq!(client.call("SCRIPT KILL"), "OK");
+
+    let follower = Node::start_gateway(&ARGUMENTS);
+    let shard = query_text(address, "CLUSTER MYSHARDID");
+    let [new, seed] = [follower.address(), address].map(|address| address.to_string());
+    cli(&["add-node", &new, "--shard", &shard, "--yes", "--node", &seed]).success();
+    for node in [own, other] {
+        let mut client = connect(&cluster, node);
+        client.wait_for("SET b 1; WAIT 1 1", "OK; 1");
+        assert_eq!(client.call("SET a 1; WAIT 1 1; WAITAOF 1 0 0"), "OK; 0; [1 0]");
+    }
+    cluster.nodes[other].signal("-STOP");
+    assert_eq!(client.call("WAITAOF 1 0 200"), "[0 0]");
+    cluster.nodes[other].signal("-CONT");
+}
