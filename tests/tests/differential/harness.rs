@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use quoris_resp::{Reply, encode_command};
 use quoris_tests::client::{RespConnection, text};
 
 use super::scenario::Step;
+use super::tolerances::is_equivalent;
 
 /// High enough that only a real failure reaches it.
 const POLLS_MAX: usize = 100_000;
@@ -16,6 +18,10 @@ const POLLS_MAX: usize = 100_000;
 const BARRIER: [&str; 3] = ["SET", "control", "x"];
 /// An argument with this prefix is replaced by the SHA1 digest of the rest.
 const DIGEST_PREFIX: &[u8] = b"sha1 of ";
+/// An argument with this prefix is replaced by the client ID of the connection with that index.
+const ID_PREFIX: &[u8] = b"id of ";
+/// The number of polls, 10 ms apart, until a difference between gateways counts as permanent.
+const CATCH_UP_POLLS_MAX: usize = 3000;
 /// The kinds of push messages, which are not replies.
 const MESSAGE_KINDS: [&[u8]; 4] = [b"message", b"pmessage", b"smessage", b"invalidate"];
 /// The keys that the grammar uses.
@@ -23,6 +29,7 @@ const KEYS: [&str; 7] = ["l", "m", "s", "n", "z", "t", "h"];
 const DATABASES: [&str; 2] = ["0", "1"];
 
 struct Connection {
+    address: SocketAddr,
     conn: RespConnection,
     id: String,
     /// The number of requests awaiting a reply.
@@ -35,7 +42,7 @@ impl Connection {
         let Ok(Reply::Integer(id)) = conn.call(&["CLIENT", "ID"]) else {
             panic!("CLIENT ID returns an integer")
         };
-        Connection { conn, id: id.to_string(), pending_replies: 0 }
+        Connection { address, conn, id: id.to_string(), pending_replies: 0 }
     }
 
     /// Appends the available bytes to `received`. Returns false if the server closed the
@@ -71,6 +78,8 @@ pub struct Harness {
     address: SocketAddr,
     /// An extra connection for polling, unblocking and reading the data.
     control: RespConnection,
+    /// Another extra connection to each gateway.
+    gateways: Vec<RespConnection>,
     connections: Vec<Connection>,
     /// The SHA1 digests by script.
     digests: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -79,21 +88,35 @@ pub struct Harness {
 }
 
 impl Harness {
-    /// Flushes the server and opens `count` connections.
-    pub fn new(address: SocketAddr, connection_count: usize) -> Harness {
+    /// Flushes the server and opens the connections, to each of its addresses in turn.
+    pub fn new(addresses: &[SocketAddr], connection_count: usize) -> Harness {
+        let address = addresses[0];
         let mut control = RespConnection::connect(address).expect("failed to connect");
         for line in ["FLUSHALL", "SCRIPT FLUSH", "FUNCTION FLUSH"] {
             let args: Vec<&str> = line.split(' ').collect();
             assert_eq!(text(&control.call(&args).expect("the server replies")), "OK");
         }
-        let connections = (0..connection_count).map(|_| Connection::open(address)).collect();
+        let connections = addresses
+            .iter()
+            .copied()
+            .cycle()
+            .take(connection_count)
+            .map(Connection::open)
+            .collect();
+        let gateways = addresses.iter().map(|address| Connection::open(*address).conn).collect();
         let received = vec![Vec::new(); connection_count];
-        Harness { address, control, connections, digests: BTreeMap::new(), received }
+        Harness { address, control, gateways, connections, digests: BTreeMap::new(), received }
     }
 
-    /// Sends the step's requests, or unblocks its connection if it is blocked. Returns what each
-    /// connection received.
-    pub fn run_step(&mut self, step: &Step) -> Vec<Vec<u8>> {
+    /// Sends the step's requests, or unblocks its connection if it is blocked.
+    pub fn run_step(&mut self, step: &Step) {
+        self.received.iter_mut().for_each(Vec::clear);
+        if step.has_command(b"subscribe") {
+            // A gateway that lags would deliver older messages of scripts. `INFO` waits for the write.
+            for gateway in &mut self.gateways {
+                gateway.call(&BARRIER).and(gateway.call(&["INFO", "server"])).expect("it replies");
+            }
+        }
         if self.connections[step.connection].pending_replies > 0 {
             let mode = if step.unblocks_with_error { "ERROR" } else { "TIMEOUT" };
             let id = self.connections[step.connection].id.clone();
@@ -102,7 +125,7 @@ impl Harness {
         } else {
             let mut bytes = Vec::new();
             for request in &step.requests {
-                let args: Vec<_> = request.iter().map(|arg| self.resolve_digest(arg)).collect();
+                let args: Vec<_> = request.iter().map(|arg| self.resolve(arg)).collect();
                 encode_command(&mut bytes, args.iter().map(Vec::as_slice));
             }
             let connection = &mut self.connections[step.connection];
@@ -111,10 +134,58 @@ impl Harness {
             let _ = connection.conn.send(&bytes);
         }
         self.wait_until_quiescent(step);
-        self.received
-            .iter_mut()
-            .map(|received| mask_hello_fields(std::mem::take(received)))
-            .collect()
+    }
+
+    /// Describes how the results of a step differ from those on `reference`. The effects of a step
+    /// reach other gateways with a delay, so this waits for them.
+    pub fn differences(&mut self, step: &Step, reference: &mut Harness) -> String {
+        if self.gateways.len() == 1 {
+            return self.compare_received(step, reference);
+        }
+        let (expected, mut text) = (reference.describe_clients(0), String::new());
+        for _ in 0..CATCH_UP_POLLS_MAX {
+            text = self.compare_received(step, reference);
+            let mut views = (0..self.gateways.len()).map(|gateway| self.describe_clients(gateway));
+            if let Some(view) = views.find(|view| *view != expected) {
+                let _ = writeln!(text, "a gateway reports {view}\n    Redis reports {expected}");
+            }
+            if text.is_empty() {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+            self.drain();
+        }
+        text
+    }
+
+    fn compare_received(&self, step: &Step, reference: &Harness) -> String {
+        let mut text = String::new();
+        for (index, pair) in self.received.iter().zip(&reference.received).enumerate() {
+            let [actual, expected] = [pair.0, pair.1].map(|it| mask_hello_fields(it.clone()));
+            if !is_equivalent(step, &actual, &expected) {
+                let (actual, expected) = (actual.escape_ascii(), expected.escape_ascii());
+                let _ = writeln!(text, "{index} received {actual}\n  from Redis {expected}");
+            }
+        }
+        text
+    }
+
+    /// Describes the connections and their subscriptions as one gateway reports them.
+    fn describe_clients(&mut self, gateway: usize) -> String {
+        const FIELDS: [&str; 6] = ["name=", "db=", "sub=", "psub=", "ssub=", "resp="];
+        let gateway = &mut self.gateways[gateway];
+        let requests =
+            "CLIENT LIST\r\nPUBSUB NUMSUB c d\r\nPUBSUB NUMPAT\r\nPUBSUB SHARDNUMSUB c\r\n";
+        gateway.send(requests.as_bytes()).expect("the connection is open");
+        let [list, counts @ ..] = [(); 4].map(|()| gateway.reply().expect("the server replies"));
+        let list = text(&list);
+        let lines = self.connections.iter().filter_map(|connection| {
+            list.lines().find(|line| line.starts_with(&format!("id={} ", connection.id)))
+        });
+        let fields = lines.flat_map(|line| line.split(' '));
+        let fields: Vec<_> =
+            fields.filter(|it| FIELDS.iter().any(|name| it.starts_with(name))).collect();
+        format!("{} {counts:?}", fields.join(" "))
     }
 
     /// Returns whether any connection is blocked.
@@ -122,8 +193,11 @@ impl Harness {
         self.connections.iter().any(|connection| connection.pending_replies > 0)
     }
 
-    /// Replaces an argument that starts with `DIGEST_PREFIX` with the script's digest.
-    fn resolve_digest(&mut self, arg: &[u8]) -> Vec<u8> {
+    /// Replaces an argument that starts with `ID_PREFIX` or `DIGEST_PREFIX`.
+    fn resolve(&mut self, arg: &[u8]) -> Vec<u8> {
+        if let Some([digit]) = arg.strip_prefix(ID_PREFIX) {
+            return self.connections[usize::from(digit - b'0')].id.clone().into_bytes();
+        }
         let Some(script) = arg.strip_prefix(DIGEST_PREFIX) else { return arg.to_vec() };
         if let Some(digest) = self.digests.get(script) {
             return digest.clone();
@@ -176,7 +250,7 @@ impl Harness {
             let previous_len = received.len();
             if !connection.drain(received) {
                 received.extend(b"(closed)");
-                *connection = Connection::open(self.address);
+                *connection = Connection::open(connection.address);
             }
             has_received |= received.len() > previous_len;
         }

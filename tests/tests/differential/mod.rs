@@ -5,7 +5,8 @@
 //! the `grammar` file, which covers transactions, `WATCH`, scripts, functions, blocking commands,
 //! pub/sub and several databases over seven keys. No step depends on a timeout. After each step
 //! both servers must become quiescent ([`harness`]), and at the end their data must be equal. A
-//! failing scenario is shrunk before it is reported.
+//! failing scenario is shrunk before it is reported, unless it uses several gateways. Another
+//! connection sends server commands.
 //!
 //! ```sh
 //! make differential SEEDS=200         # seeds 1 to 200
@@ -34,7 +35,7 @@ use scenario::{Step, generate, shrink};
 
 /// The default number of scenarios.
 const SEEDS: u64 = 50;
-/// Through a follower, where each takes longer.
+/// Through several gateways, where each takes longer.
 const FORWARDED_SEEDS: u64 = 20;
 /// The maximum number of failures that are shrunk and printed.
 const REPORTED_FAILURES_MAX: usize = 12;
@@ -53,27 +54,20 @@ impl Drop for SeedGuard {
 /// Runs `steps` on both servers. On a difference, returns the number of steps executed and a
 /// description.
 fn compare(
-    servers: [SocketAddr; 2],
+    servers: [&[SocketAddr]; 2],
     connection_count: usize,
     steps: &[Step],
 ) -> Result<(), (usize, String)> {
     let [mut quoris, mut reference] =
-        servers.map(|address| harness::Harness::new(address, connection_count));
+        servers.map(|addresses| harness::Harness::new(addresses, connection_count));
     for (index, step) in steps.iter().enumerate() {
         // After SWAPDB, the order in which blocked clients are served depends on hash table order.
         if step.has_command(b"swapdb") && reference.has_blocked() {
             continue;
         }
-        let (quoris, reference) = (quoris.run_step(step), reference.run_step(step));
-        let received = quoris.iter().zip(&reference).enumerate();
-        let mismatches = received
-            .filter(|(_, (quoris, reference))| !tolerances::is_equivalent(step, quoris, reference));
-        let text: String = mismatches
-            .map(|(index, (quoris, reference))| {
-                let (quoris, reference) = (quoris.escape_ascii(), reference.escape_ascii());
-                format!("{index} received {quoris}\n  from Redis {reference}\n")
-            })
-            .collect();
+        quoris.run_step(step);
+        reference.run_step(step);
+        let text = quoris.differences(step, &mut reference);
         if !text.is_empty() {
             return Err((index + 1, text));
         }
@@ -91,28 +85,24 @@ fn compare(
 #[test]
 fn every_connection_receives_same_bytes_as_from_redis() {
     let node = Node::start(&["--appendfsync", "no", "--cluster-enabled", "no"]);
-    compare_scenarios(node.address(), SEEDS, |_| {});
+    compare_scenarios(&[node.address()], SEEDS, |_| {});
 }
 
 #[test]
-fn standalone_port_of_a_follower_sends_same_bytes_as_redis() {
+fn gateways_of_one_shard_send_same_bytes_as_redis() {
     // An election would abort watches.
     let arguments = ["--appendfsync", "no", "--cluster-node-timeout", "5000"];
     let cluster = Cluster::start_gateways(3, &arguments);
-    let address = cluster.nodes[cluster.followers_of("key")[0]].standalone_address();
-    compare_scenarios(address, FORWARDED_SEEDS, remove_unforwarded_steps);
+    compare_scenarios(&gateways(&cluster), FORWARDED_SEEDS, remove_unforwarded_steps);
 }
 
 #[test]
-fn colocated_database_on_another_shard_sends_same_bytes_as_redis() {
+fn gateways_of_three_shards_send_same_bytes_as_redis() {
     let arguments = ["--appendfsync", "no", "--cluster-node-timeout", "5000"];
-    let cluster = Cluster::bootstrap(2, [(); 2].map(|()| Node::start_gateway(&arguments)).into());
+    let cluster = Cluster::bootstrap(3, [(); 3].map(|()| Node::start_gateway(&arguments)).into());
     let seed = cluster.nodes[0].address().to_string();
-    // The key `a` is on shard B.
-    let address = cluster.nodes[cluster.leader_of("a")].standalone_address();
-    let rules = cli(&["colocate", "--db", "0", "--yes", "--node", &seed]).success();
-    assert!(rules.contains("of shard A"), "{rules}");
-    compare_scenarios(address, FORWARDED_SEEDS, |steps| {
+    cli(&["colocate", "--db", "0", "--yes", "--node", &seed]).success();
+    compare_scenarios(&gateways(&cluster), FORWARDED_SEEDS, |steps| {
         remove_unforwarded_steps(steps);
         // These use other databases, which are distributed, or change functions through the topology.
         let words = ["SELECT", " MOVE ", " DB ", "SWAPDB", "FLUSHALL", "FUNCTION"];
@@ -120,6 +110,10 @@ fn colocated_database_on_another_shard_sends_same_bytes_as_redis() {
             !words.iter().any(|word| step.to_string().to_uppercase().contains(word))
         });
     });
+}
+
+fn gateways(cluster: &Cluster) -> Vec<SocketAddr> {
+    cluster.nodes.iter().map(Node::standalone_address).collect()
 }
 
 /// `WAIT` counts a follower, and Redis has no replica here. `HELLO` cannot switch the protocol inside
@@ -136,9 +130,9 @@ fn remove_unforwarded_steps(steps: &mut Vec<Step>) {
 }
 
 /// `filter` removes the steps that are known to differ.
-fn compare_scenarios(address: SocketAddr, seed_count: u64, filter: fn(&mut Vec<Step>)) {
+fn compare_scenarios(addresses: &[SocketAddr], seed_count: u64, filter: fn(&mut Vec<Step>)) {
     let redis = Redis::start_newest(&[]);
-    let servers = [address, redis.address()];
+    let servers = [addresses, &[redis.address()]];
     let grammar = Grammar::parse(&[include_str!("grammar")]);
     let (mut reported, mut failed_seeds) = (BTreeSet::new(), Vec::new());
     for seed in seeds::range(1, seed_count) {
@@ -150,6 +144,11 @@ fn compare_scenarios(address: SocketAddr, seed_count: u64, filter: fn(&mut Vec<S
         failed_seeds.push(seed);
         if reported.len() == REPORTED_FAILURES_MAX {
             break;
+        }
+        if addresses.len() > 1 {
+            // Shrinking would wait for the gateways at every attempt.
+            let transcript: String = steps[..failure.0].iter().map(Step::to_string).collect();
+            panic!("{transcript}{}", failure.1);
         }
         let (steps, (_, text)) = shrink(steps, failure, check);
         let transcript: String = steps.iter().map(Step::to_string).collect();

@@ -7,6 +7,7 @@ use quoris_engine::Rng;
 use super::grammar::{Grammar, Request};
 
 const STEPS_PER_SCENARIO: usize = 60;
+const SERVER_STEPS_PER_SCENARIO: usize = 8;
 /// The maximum number of reruns while removing steps.
 const ATTEMPTS_MAX: usize = 300;
 
@@ -64,8 +65,13 @@ pub fn generate(grammar: &Grammar, seed: u64) -> (usize, Vec<Step>) {
         }
         Step { connection: index, requests, unblocks_with_error: rng.below(2) == 0 }
     });
-    let steps = steps.collect();
-    (count, steps)
+    let mut steps: Vec<_> = steps.collect();
+    for _ in 0..SERVER_STEPS_PER_SCENARIO {
+        let requests = vec![grammar.request("server", &mut rng)];
+        let step = Step { connection: count, requests, unblocks_with_error: false };
+        steps.insert(rng.below(steps.len()), step);
+    }
+    (count + 1, steps)
 }
 
 /// Generates the requests of one connection and tracks whether it is inside `MULTI`.

@@ -9,7 +9,7 @@ use quoris_types::colocation::{InvalidColocation, Scope};
 use tokio::time::Instant;
 
 use super::{extension_spec, failure, info_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::declare::{self, NodeCommand, NodeCx};
 
 const NOT_CURRENT: CommandError = CommandError::fixed(
     "ERR the rules may be outdated: this node cannot reach a quorum of the topology group",
@@ -17,7 +17,7 @@ const NOT_CURRENT: CommandError = CommandError::fixed(
 
 /// `CLUSTER COLOCATE <ADD | REMOVE> <DB number | PREFIX prefix>`
 pub(super) const COLOCATE: NodeCommand = NodeCommand::new(
-    Scope::Refused,
+    declare::Scope::Refused,
     extension_spec("colocate", "Starts to add or remove a colocation rule.")
         .sub_args(&[
             one_of("action", &[token("add", "ADD"), token("remove", "REMOVE")]),
@@ -29,7 +29,7 @@ pub(super) const COLOCATE: NodeCommand = NodeCommand::new(
 
 /// `CLUSTER COLOCATION [SYNC]`
 pub(super) const COLOCATION: NodeCommand = NodeCommand::new(
-    Scope::Refused,
+    declare::Scope::Refused,
     info_spec("colocation", "7.2.0", "Returns the colocation rules.")
         .sub_args(&[token("sync", "SYNC").optional()])
         .redis_difference(
