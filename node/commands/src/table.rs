@@ -6,7 +6,7 @@ use futures::future::LocalBoxFuture;
 use quoris_engine::{Args, Engine, Result};
 use quoris_gateway::registry::Registry;
 use quoris_gateway::session::Session;
-use quoris_gateway::{NodeCommands, Outcome, node_error, standalone_script_hooks};
+use quoris_gateway::{NodeCommands, Outcome, node_error};
 use quoris_resp::Writer;
 use quoris_script::LuaHost;
 use quoris_shard_api::CommandInfo;
@@ -60,7 +60,6 @@ pub fn registry() -> Registry {
 pub fn host_scripts(engine: &mut Engine) {
     engine.set_catalog(Rc::clone(registry().catalog()));
     engine.set_script_host(Box::new(LuaHost::new()));
-    engine.set_script_hooks(standalone_script_hooks());
 }
 
 fn node_commands() -> impl Iterator<Item = &'static NodeCommand> {
