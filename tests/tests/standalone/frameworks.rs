@@ -245,11 +245,11 @@ fn frameworks_continue_behind_haproxy_after_each_gateway_fails() {
     }
     let Balanced { mut cluster, port, admin_ports, haproxy: _haproxy } = start_behind_haproxy(1);
     let mut programs = Programs::start(&FRAMEWORKS, ("plain", port), 5);
-    for node in 0..3 {
+    for (node, admin_port) in admin_ports.into_iter().enumerate() {
         cluster.nodes[node].kill();
         programs.wait_for_progress();
         cluster.nodes[node].restart();
-        wait_until_ready(admin_ports[node]);
+        wait_until_ready(admin_port);
     }
     programs.stop();
 }
