@@ -459,7 +459,9 @@ fn blocked_pops_are_served_in_order_by_the_entry_of_the_push() {
 fn watch_waits_for_a_write_in_flight_and_fails_after_it() {
     with_shard(async |shard| {
         let (watcher, writer) = (TestClient::new(1), TestClient::new(2));
-        let check = || shard.service.check_watches(watcher.id, true, shard.service.now_ms());
+        let check = || {
+            shard.service.check_keys(watcher.id, &[], true, true, shard.service.now_ms()).unwrap()
+        };
         shard.service.watch(watcher.id, 0, b"key");
         shard.submit(&writer, &["SET", "other", "1"]);
         assert_eq!(check(), KeyCheck::Passed { has_ttl: false });

@@ -263,7 +263,7 @@ pub struct WatchStatus {
 
 /// `WATCH`, and the conditions of `EXEC`. The checks require the lease and a committed state.
 pub trait Watches {
-    /// Records the current state of a key. A later change fails [`Watches::check_watches`].
+    /// Records the current state of a key. A later change fails [`Watches::check_keys`].
     fn watch(&self, client: ClientId, db: u16, key: &[u8]);
 
     fn unwatch(&self, client: ClientId);
@@ -271,15 +271,14 @@ pub trait Watches {
     /// Returns `None` if the client has not called [`Watches::watch`] since it last unwatched.
     fn watch_status(&self, client: ClientId) -> Option<WatchStatus>;
 
-    /// Checks a client's watched keys. `writes` is set if its transaction needs a log entry.
-    fn check_watches(&self, client: ClientId, writes: bool, now_ms: u64) -> KeyCheck;
-
-    /// Evaluates conditions. `decides_expiry` is set if this node decides when keys expire.
+    /// Checks a client's watched keys, and then `conditions`. `writes` is set if its transaction
+    /// needs a log entry, and `decides_expiry` if this node decides when keys expire.
     ///
     /// # Errors
     /// `WRONGTYPE` if a value is compared with a key that is not a string.
-    fn check_conditions(
+    fn check_keys(
         &self,
+        client: ClientId,
         conditions: &[Condition],
         writes: bool,
         decides_expiry: bool,

@@ -6,7 +6,8 @@ use quoris_engine::Args;
 use quoris_engine::acl::Denial;
 use quoris_engine::spec::Flags;
 
-use super::run::{RouteDecision, Runner, StepResult};
+use super::checks::Refusal;
+use super::run::{Runner, StepResult};
 use crate::acl::{Context, Requirement};
 use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
@@ -89,7 +90,7 @@ impl Runner<'_> {
 
     #[cold]
     fn wait_for_users(&mut self, entry: &CommandEntry, output: &mut Vec<u8>) -> StepResult {
-        if let RouteDecision::Wait(reason) = self.wait(ConnectionState::Leader) {
+        if let Refusal::Wait(reason) = self.wait(ConnectionState::Leader) {
             return StepResult::ParkAndRetry(reason);
         }
         let error = self.gateway.check_membership().err().unwrap_or(node_error::USERS_UNCONFIRMED);

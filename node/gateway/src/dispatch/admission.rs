@@ -5,7 +5,8 @@ use std::time::Duration;
 use quoris_engine::{Args, CommandError, error};
 use quoris_shard_api::Admission;
 
-use super::run::{RouteDecision, Runner};
+use super::checks::{Checked, Refusal};
+use super::run::Runner;
 use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::registry::CommandEntry;
 use crate::session::ConnectionState;
@@ -21,11 +22,11 @@ impl Runner<'_> {
     /// whether the write has waited too long. A write can pass through this check more than once,
     /// and its timeout covers all of them.
     #[inline(never)]
-    pub(super) fn admit(&self, admit: impl Fn(bool) -> Admission) -> RouteDecision {
+    pub(super) fn admit(&self, admit: impl Fn(bool) -> Admission) -> Checked {
         let is_overdue = &self.session.waits.is_admission_overdue;
         let admission = match admit(false) {
             Admission::Wait if self.has_joined_batch => {
-                return RouteDecision::Wait(ConnectionState::Batch);
+                return Err(Refusal::Wait(ConnectionState::Batch));
             }
             Admission::Wait if is_overdue.get() || self.wait_timed_out() => {
                 let admission = admit(true);
@@ -35,18 +36,18 @@ impl Runner<'_> {
             admission => admission,
         };
         match admission {
-            Admission::Admit => RouteDecision::Execute,
-            Admission::Wait => RouteDecision::Wait(ConnectionState::InFlight),
+            Admission::Admit => Ok(()),
+            Admission::Wait => Err(Refusal::Wait(ConnectionState::InFlight)),
             Admission::Reject if self.waits_for_other_clients() => {
-                RouteDecision::Wait(ConnectionState::InFlight)
+                Err(Refusal::Wait(ConnectionState::InFlight))
             }
-            Admission::Reject => RouteDecision::Reject(error::OUT_OF_MEMORY),
+            Admission::Reject => Err(Refusal::Reject(error::OUT_OF_MEMORY)),
         }
     }
 
     /// Delays a script that may write until eviction has caught up.
     #[inline(never)]
-    pub(super) fn admit_script(&self) -> RouteDecision {
+    pub(super) fn admit_script(&self) -> Checked {
         self.admit(|is_overdue| {
             let should_wait = !is_overdue && self.gateway.service.has_eviction_backlog();
             if should_wait { Admission::Wait } else { Admission::Admit }
@@ -56,13 +57,13 @@ impl Runner<'_> {
     /// Decides about a write while the shard is out of memory. Waiting slows the clients down to
     /// the rate at which memory is freed.
     #[cold]
-    pub(super) fn wait_for_eviction_or_reject(&self) -> RouteDecision {
+    pub(super) fn wait_for_eviction_or_reject(&self) -> Refusal {
         if self.waits_for_other_clients()
             || self.gateway.service.is_freeing_memory() && !self.wait_timed_out()
         {
-            RouteDecision::Wait(ConnectionState::InFlight)
+            Refusal::Wait(ConnectionState::InFlight)
         } else {
-            RouteDecision::Reject(error::OUT_OF_MEMORY)
+            Refusal::Reject(error::OUT_OF_MEMORY)
         }
     }
 
@@ -84,29 +85,24 @@ impl Runner<'_> {
         waits
     }
 
-    /// Returns why a read must wait for the memory of its reply, if it must.
-    pub(super) fn admit_read(
-        &mut self,
-        entry: &CommandEntry,
-        args: &Args<'_>,
-    ) -> Option<ConnectionState> {
+    /// Delays a read until there is memory for its reply.
+    pub(super) fn admit_read(&mut self, entry: &CommandEntry, args: &Args<'_>) -> Checked {
         if self.has_joined_batch {
             let fits = if entry.uses_interpreter {
                 self.reserve_batched_output(SCRIPT_REPLY_BYTES)
             } else {
                 self.admit_batched_read(entry, args)
             };
-            return (!fits).then_some(ConnectionState::Batch);
+            return if fits { Ok(()) } else { Err(Refusal::Wait(ConnectionState::Batch)) };
         }
         let retry_at = &self.session.waits.read_retry_at;
         retry_at.update(|retry_at| retry_at.filter(|at| *at > self.now));
-        retry_at.get().map(|_| ConnectionState::InFlight)
+        retry_at.get().map_or(Ok(()), |_| Err(Refusal::Wait(ConnectionState::InFlight)))
     }
 
     /// Whether a read may follow the client's writes into their batch. A batch produces all its
     /// replies at once, so large ones are left until after it, where the client's reading paces them.
-    #[inline(never)]
-    pub(super) fn admit_batched_read(&mut self, entry: &CommandEntry, args: &Args<'_>) -> bool {
+    fn admit_batched_read(&mut self, entry: &CommandEntry, args: &Args<'_>) -> bool {
         let db = self.session.options.db.get();
         let bytes_max = OUTPUT_PAUSE_BYTES - self.batched_reply_bytes;
         let reserved = self.gateway.service.reserve_reply(entry, args, db, bytes_max);

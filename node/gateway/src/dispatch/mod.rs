@@ -19,14 +19,12 @@
 
 mod acl;
 mod admission;
-mod direct;
-mod expiry;
+mod checks;
 mod forward;
 mod pipelining;
 mod route;
 mod run;
 mod script;
-mod speculation;
 mod transaction;
 
 use std::rc::Rc;
@@ -135,11 +133,7 @@ fn dispatch_commands(
         chunk.prefetch(&*gateway.service, &gateway.registry, input, session.options.db.get());
         for parsed in chunk.parsed() {
             let reply_start = output.len();
-            let step = if runner.run_directly(parsed, input, output) {
-                StepResult::Next
-            } else {
-                runner.run_command(parsed, input, output)
-            };
+            let step = runner.run(parsed, input, output);
             if matches!(step, StepResult::Next | StepResult::ParkAfter(_)) {
                 record_sizes(
                     gateway,

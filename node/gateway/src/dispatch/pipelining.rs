@@ -41,8 +41,7 @@ impl Runner<'_> {
             if !self.reserve_batched_output(args.from(1).map(<[u8]>::len).sum()) {
                 return StepResult::ParkAndRetry(ConnectionState::Batch);
             }
-            self.command_count += 1;
-            self.last_command = Some(entry.command_index);
+            self.count_command(entry);
             self.submit_node_command(entry, args);
         } else {
             let reply_start = output.len();

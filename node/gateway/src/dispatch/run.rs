@@ -17,6 +17,7 @@ use quoris_shard_api::{
 };
 use tokio::time::Instant;
 
+use super::checks::{Access, Checked, Refusal, Subject};
 use super::transaction::stays_read_only;
 use crate::chunk::ParsedCommand;
 use crate::command_timer::CommandTimer;
@@ -25,7 +26,7 @@ use crate::hooks::Outcome;
 use crate::min_replicas::Followers;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
-use crate::registry::{CommandEntry, MultiRole};
+use crate::registry::{CommandEntry, DirectAccess, MultiRole};
 use crate::routing::first_hash_slot;
 use crate::session::{ConnectionState, Session, UnitKind, apply_reply_mode};
 
@@ -41,13 +42,6 @@ pub(super) enum StepResult {
     Close,
 }
 
-/// Whether a command can run on this node now.
-pub(super) enum RouteDecision {
-    Execute,
-    Reject(CommandError),
-    Wait(ConnectionState),
-}
-
 /// Runs the commands that a connection has received by `now`.
 pub(super) struct Runner<'a> {
     pub(super) gateway: &'a Rc<Gateway>,
@@ -56,7 +50,7 @@ pub(super) struct Runner<'a> {
     /// The state of the shard at `now`.
     pub(super) state: ServiceState,
     leader_state: Option<LeaderState>,
-    /// Nothing about the connection or the node keeps a command from [running directly](super::direct).
+    /// Nothing about the connection or the node keeps a command from [running directly](super::checks).
     pub(super) is_unconstrained: bool,
     /// A write of this pipeline is in the open batch.
     pub(super) has_joined_batch: bool,
@@ -108,8 +102,30 @@ impl<'a> Runner<'a> {
     }
 
     /// Checks, routes and executes one command.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
+    pub(super) fn run(
+        &mut self,
+        parsed: &ParsedCommand,
+        input: &[u8],
+        output: &mut Vec<u8>,
+    ) -> StepResult {
+        if let Some(command_index) = parsed.command_index
+            && let entry = self.gateway.registry.entry(command_index)
+            && let Some(access) = entry.direct_access
+            && (self.is_unconstrained || self.check_constraints())
+        {
+            let writes = access == DirectAccess::Write;
+            return match self.run_data_command::<true>(parsed, entry, writes, input, output) {
+                Ok(step) => step,
+                Err(refusal) => self.refuse(entry, refusal, output),
+            };
+        }
+        self.run_command(parsed, input, output)
+    }
+
     #[inline(never)]
-    pub(super) fn run_command(
+    fn run_command(
         &mut self,
         parsed: &ParsedCommand,
         input: &[u8],
@@ -136,7 +152,7 @@ impl<'a> Runner<'a> {
         }
         if self.state.is_running_script
             && !entry.has(Flags::ALLOW_BUSY)
-            && let Some(step) = self.dispatch_during_script(parsed, entry, args, output)
+            && let Some(step) = self.dispatch_during_script(parsed, entry, input, output)
         {
             return step;
         }
@@ -157,64 +173,92 @@ impl<'a> Runner<'a> {
         {
             return step;
         }
-        let variant = self.read_only_variant(entry, &args);
-        let writes = match entry.command.run {
+        let may_write = match entry.command.run {
             Run::Read(_) if !entry.has_handler => false,
-            Run::Write(_) | Run::Script(_) if self.gateway.is_cluster_wide(entry) => {
-                return self.run_node_command(entry, args, output);
-            }
-            Run::Write(_) | Run::Script(_) => variant.is_none(),
-            _ => return self.run_node_command(entry, args, output),
+            Run::Write(_) | Run::Script(_) if !self.gateway.is_cluster_wide(entry) => true,
+            _ => return self.run_node_command(parsed, entry, input, output),
         };
-        match self.route_to_run(entry, &args, parsed.prepared.map(|key| key.slot), writes) {
-            RouteDecision::Execute => {}
-            RouteDecision::Reject(error) => return self.reject(entry, &error, output),
-            RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
+        self.run_data_command::<false>(parsed, entry, may_write, input, output)
+            .unwrap_or_else(|refusal| self.refuse(entry, refusal, output))
+    }
+
+    /// Runs a read, or adds a command to the open batch. See [`super::checks`] for `IS_DIRECT`.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
+    fn run_data_command<const IS_DIRECT: bool>(
+        &mut self,
+        parsed: &ParsedCommand,
+        entry: &CommandEntry,
+        may_write: bool,
+        input: &[u8],
+        output: &mut Vec<u8>,
+    ) -> Checked<StepResult> {
+        let variant =
+            if IS_DIRECT { None } else { self.read_only_variant(entry, &parsed.args(input)) };
+        let writes = may_write && variant.is_none();
+        self.check::<IS_DIRECT>(
+            Subject::Command { entry, parsed, input },
+            Access::of(entry, writes),
+        )?;
+        if !IS_DIRECT {
+            if self.gateway.parked.is_paused(writes, entry.pauses_as_write && variant.is_none()) {
+                return Err(Refusal::Wait(ConnectionState::Paused));
+            }
+            if self.has_joined_batch && self.waits_for_batch(entry, variant) {
+                // The command needs no entry, so it runs after the batch. This ends a forwarded request.
+                return Err(Refusal::Wait(ConnectionState::Batch));
+            }
         }
-        if self.gateway.parked.is_paused(writes, entry.pauses_as_write && variant.is_none()) {
-            return StepResult::ParkAndRetry(ConnectionState::Paused);
+        if !writes && (!IS_DIRECT || self.has_joined_batch) {
+            self.admit_read(entry, &parsed.args(input))?;
         }
-        if self.has_joined_batch && self.waits_for_batch(entry, variant) {
-            // The command needs no entry, so it runs after the batch. This ends a forwarded request.
-            return StepResult::ParkAndRetry(ConnectionState::Batch);
+        if !(writes || self.has_joined_batch) {
+            self.count_command(entry);
+            return Ok(match variant {
+                Some(_) => self.run_script(entry, parsed.args(input), output),
+                None => self.execute_read(entry, parsed.args(input), output),
+            });
         }
-        if !writes && let Some(reason) = self.admit_read(entry, &args) {
-            return StepResult::ParkAndRetry(reason);
-        }
-        if (writes || self.has_joined_batch)
-            && let Some(reason) = self.prepare_to_join_batch(output)
+        self.prepare_to_join_batch(output)?;
+        let request = parsed.request(input, entry.command_index, self.session.options.db.get());
+        let may_block = !IS_DIRECT && entry.may_block(&request.args);
+        if writes
+            && may_block
+            && let Some(step) = self.drop_abandoned_pop(entry, &request.args)
         {
-            return StepResult::ParkAndRetry(reason);
+            return Ok(step);
         }
-        if writes && let Some(step) = self.drop_abandoned_pop(entry, &args) {
-            return step;
+        if writes && entry.needs_admission(parsed.end - parsed.start) {
+            let (service, bytes) = (&self.gateway.service, parsed.end - parsed.start);
+            self.admit(|is_overdue| service.admit(&request, bytes, is_overdue))?;
         }
-        let db = self.session.options.db.get();
-        let request = || parsed.request(input, command_index, db);
-        let request_bytes = parsed.end - parsed.start;
-        if writes && entry.needs_admission(request_bytes) {
-            match self.admit(|is_overdue| {
-                self.gateway.service.admit(&request(), request_bytes, is_overdue)
-            }) {
-                RouteDecision::Execute => {}
-                RouteDecision::Reject(error) => return self.reject(entry, &error, output),
-                RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
-            }
-        }
+        self.count_command(entry);
+        self.submit(&request, variant.map_or(writes, |it| !stays_read_only(entry, it)));
+        Ok(if may_block {
+            StepResult::ParkAfter(ConnectionState::FirstAttempt)
+        } else {
+            StepResult::Next
+        })
+    }
+
+    /// Counts a command for `CLIENT LIST`.
+    #[inline]
+    pub(super) fn count_command(&mut self, entry: &CommandEntry) {
         self.command_count += 1;
-        self.last_command = Some(command_index);
-        match variant {
-            Some(it) if self.has_joined_batch => {
-                self.submit(&request(), !stays_read_only(entry, it))
-            }
-            Some(_) => return self.run_script(entry, args, output),
-            None if writes || self.has_joined_batch => self.submit(&request(), writes),
-            None => return self.execute_read(entry, args, output),
+        self.last_command = Some(entry.command_index);
+    }
+
+    #[cold]
+    pub(super) fn refuse(
+        &mut self,
+        entry: &CommandEntry,
+        refusal: Refusal,
+        output: &mut Vec<u8>,
+    ) -> StepResult {
+        match refusal {
+            Refusal::Reject(error) => self.reject(entry, &error, output),
+            Refusal::Wait(reason) => StepResult::ParkAndRetry(reason),
         }
-        if entry.may_block(&args) {
-            return StepResult::ParkAfter(ConnectionState::FirstAttempt);
-        }
-        StepResult::Next
     }
 
     /// Whether a read cannot follow the connection's writes into their batch.
@@ -286,17 +330,17 @@ impl<'a> Runner<'a> {
             && (self.session.options.readonly.get() || !has_keys())
     }
 
-    /// Proposes the open batch if it is full. Returns why the connection must wait before its next
-    /// command can join, if it must.
+    /// Proposes the open batch if it is full. Fails if the connection must wait before its next
+    /// command can join.
     #[inline]
-    pub(super) fn prepare_to_join_batch(&self, output: &[u8]) -> Option<ConnectionState> {
+    pub(super) fn prepare_to_join_batch(&self, output: &[u8]) -> Checked {
         if !self.has_joined_batch && !output.is_empty() && self.session.proxy().is_some() {
             // These replies are not in the log, so the request must end before anything is.
-            return Some(ConnectionState::Ready);
+            return Err(Refusal::Wait(ConnectionState::Ready));
         }
-        self.gateway.service.make_room(self.has_joined_batch).err().map(|reason| match reason {
-            NoRoom::BatchFull => ConnectionState::Batch,
-            NoRoom::Backlog => ConnectionState::InFlight,
+        self.gateway.service.make_room(self.has_joined_batch).map_err(|reason| match reason {
+            NoRoom::BatchFull => Refusal::Wait(ConnectionState::Batch),
+            NoRoom::Backlog => Refusal::Wait(ConnectionState::InFlight),
         })
     }
 
@@ -429,10 +473,12 @@ impl<'a> Runner<'a> {
 
     fn run_node_command(
         &mut self,
+        parsed: &ParsedCommand,
         entry: &CommandEntry,
-        args: Args<'_>,
+        input: &[u8],
         output: &mut Vec<u8>,
     ) -> StepResult {
+        let (args, db) = (parsed.args(input), self.session.options.db.get());
         if !entry.has_handler {
             return StepResult::Next;
         }
@@ -445,20 +491,21 @@ impl<'a> Runner<'a> {
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         let deletes_keys = entry.deletes_keys();
-        let decision = match entry.multi_role {
-            _ if entry.observes_data && self.is_speculative() => {
-                self.wait(ConnectionState::Speculation)
+        let is_watch = entry.multi_role == MultiRole::Watch;
+        let checked = match entry.keys {
+            _ if entry.observes_data && self.state.is_speculative => {
+                self.check_read(entry, &args, db)
             }
-            _ if entry.keys == Keys::None => RouteDecision::Execute,
-            MultiRole::Watch if self.session.is_in_multi() => RouteDecision::Execute,
-            MultiRole::Watch => self.route_to_run(entry, &args, None, false),
-            _ if deletes_keys => self.route_command(entry, &args, None, true),
+            Keys::None => Ok(()),
+            _ if is_watch && self.session.is_in_multi() => Ok(()),
+            _ if is_watch || deletes_keys => self.check::<false>(
+                Subject::Command { entry, parsed, input },
+                Access::of(entry, deletes_keys),
+            ),
             _ => self.route_shard_channel(entry, &args),
         };
-        match decision {
-            RouteDecision::Execute => {}
-            RouteDecision::Reject(error) => return self.reject(entry, &error, output),
-            RouteDecision::Wait(park_reason) => return StepResult::ParkAndRetry(park_reason),
+        if let Err(refusal) = checked {
+            return self.refuse(entry, refusal, output);
         }
         if self.gateway.parked.is_paused(deletes_keys, entry.pauses_as_write) {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
@@ -466,10 +513,8 @@ impl<'a> Runner<'a> {
         if self.has_joined_batch {
             return self.follow_batch(entry, args, output);
         }
-        self.command_count += 1;
-        self.last_command = Some(entry.command_index);
+        self.count_command(entry);
         self.session.activity.last_command.set(self.last_command);
-        let db = self.session.options.db.get();
         let reply_start = output.len();
         let limit = self.gateway.service.output_bytes_max();
         let mut reply = Writer::new(output, self.session.options.protocol.get()).with_limit(limit);

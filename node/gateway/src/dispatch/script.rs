@@ -8,7 +8,8 @@ use quoris_resp::{Writer, encode_command};
 use quoris_shard_api::{FiberResult, parse_spans};
 use tokio::time::{Instant, sleep};
 
-use super::run::{RouteDecision, Runner, StepResult};
+use super::checks::{Access, Refusal, Subject};
+use super::run::{Runner, StepResult};
 use crate::chunk::ParsedCommand;
 use crate::command_timer::CommandTimer;
 use crate::registry::CommandEntry;
@@ -101,7 +102,7 @@ impl Runner<'_> {
         &mut self,
         parsed: &ParsedCommand,
         entry: &CommandEntry,
-        args: Args<'_>,
+        input: &[u8],
         output: &mut Vec<u8>,
     ) -> Option<StepResult> {
         if self.has_joined_batch {
@@ -113,14 +114,12 @@ impl Runner<'_> {
             if self.session.standalone().is_some() && !self.gateway.is_cluster_wide(entry) {
                 return None;
             }
-            let first_slot = parsed.prepared.map(|key| key.slot);
-            match self.route_command(entry, &args, first_slot, entry.command.is_write()) {
-                RouteDecision::Reject(error) => return Some(self.reject(entry, &error, output)),
-                RouteDecision::Wait(ConnectionState::Leader) => {
-                    return Some(StepResult::ParkAndRetry(ConnectionState::Leader));
-                }
-                // No entries are applied while the script runs, so do not wait for the lease.
-                RouteDecision::Execute | RouteDecision::Wait(_) => {}
+            // No entries are applied while the script runs, so do not wait for the lease.
+            let access = Access { reads: false, ..Access::of(entry, entry.command.is_write()) };
+            if let Err(refusal @ (Refusal::Reject(_) | Refusal::Wait(ConnectionState::Leader))) =
+                self.check::<false>(Subject::Command { entry, parsed, input }, access)
+            {
+                return Some(self.refuse(entry, refusal, output));
             }
         }
         Some(match self.gateway.busy_error(self.now) {

@@ -4,17 +4,16 @@
 //! `WATCH` is checked before that, against the applied state, so `EXEC` first waits for any batch
 //! in flight that may change a watched key.
 
-use std::ops::ControlFlow;
-
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::Flags;
-use quoris_engine::{Args, CommandError, Run, error};
+use quoris_engine::{Args, CommandError, Run};
 use quoris_resp::{Writer, encode_command, parse_i64};
 use quoris_shard_api::{
     Condition, ItemKind, KeyCheck, Keys, ReadOnlyVariant, Request, Transaction, parse_spans,
 };
 
-use super::run::{RouteDecision, Runner, StepResult};
+use super::checks::{Access, Checked, Refusal, Subject};
+use super::run::{Runner, StepResult};
 use crate::acl::Requirement;
 use crate::chunk::ParsedCommand;
 use crate::clients::OUTPUT_PAUSE_BYTES;
@@ -33,6 +32,13 @@ pub(super) fn stays_read_only(entry: &CommandEntry, variant: ReadOnlyVariant) ->
     }
 }
 
+enum ExecPlan {
+    /// With `stamp_ms`, its entry must have that time, so that no checked key expires before it.
+    Run { stamp_ms: Option<u64> },
+    /// A watched key has changed, or a condition does not hold.
+    ReplyNull,
+}
+
 impl Runner<'_> {
     /// Queues a command after MULTI.
     pub(super) fn queue_command(
@@ -49,7 +55,6 @@ impl Runner<'_> {
             return self.reject_in_multi(Some(entry), &node_error::NOT_IN_EXEC, output);
         }
         let args = parsed.args(input);
-        let first_slot = parsed.prepared.map(|key| key.slot);
         // Only the leader can tell whether a forwarded script writes.
         let variant =
             self.read_only_variant(entry, &args).filter(|_| self.session.standalone().is_none());
@@ -64,16 +69,24 @@ impl Runner<'_> {
             Run::Node | Run::Container(_) => ItemKind::Node,
         };
         let decision = match kind {
-            ItemKind::Node if entry.keys == Keys::None => RouteDecision::Execute,
+            ItemKind::Node if entry.keys == Keys::None => Ok(()),
             ItemKind::Node => self.route_shard_channel(entry, &args),
-            _ => self.route_to_queue(entry, &args, first_slot, kind == ItemKind::Write),
+            // It is routed at `EXEC`, on the leader.
+            _ if self.session.standalone().is_some() => Ok(()),
+            _ if self.session.proxy().is_some() => self.check_engine_version(entry),
+            _ => {
+                // Queuing any command takes memory.
+                let writes = kind == ItemKind::Write;
+                let access = Access { writes, reads: false, is_denyoom: true, has_scripts: false };
+                self.check::<false>(Subject::Command { entry, parsed, input }, access)
+            }
         };
         match decision {
-            RouteDecision::Execute => {}
-            RouteDecision::Reject(error) => {
+            Ok(()) => {}
+            Err(Refusal::Reject(error)) => {
                 return self.reject_in_multi(Some(entry), &error, output);
             }
-            RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
+            Err(Refusal::Wait(reason)) => return StepResult::ParkAndRetry(reason),
         }
         let pauses_as_write = entry.pauses_as_write && variant.is_none();
         if self.gateway.parked.is_paused(kind == ItemKind::Write, pauses_as_write) {
@@ -226,7 +239,7 @@ impl Runner<'_> {
     }
 
     /// Whether any command of the transaction matches.
-    fn has_queued(&self, matches: impl Fn(ItemKind, &CommandEntry) -> bool) -> bool {
+    pub(super) fn has_queued(&self, matches: impl Fn(ItemKind, &CommandEntry) -> bool) -> bool {
         let registry = &self.gateway.registry;
         self.session.transaction.borrow().as_ref().is_some_and(|transaction| {
             transaction.requests().any(|(kind, it)| matches(kind, registry.entry(it.command_index)))
@@ -234,108 +247,93 @@ impl Runner<'_> {
     }
 
     fn exec(&mut self, entry: &CommandEntry, args: &Args<'_>, output: &mut Vec<u8>) -> StepResult {
-        let queued = self.session.transaction.borrow();
-        let transaction = queued.as_ref().expect("EXEC was preceded by MULTI");
-        if transaction.is_aborted() {
-            drop(queued);
+        if self.session.transaction.borrow().as_ref().is_some_and(|it| it.is_aborted()) {
             self.gateway.instruments.monitor_exec(self.session, entry, *args);
             // This `EXEC` counts as a failed call, not as a rejected one.
             self.count_call(entry);
             self.gateway.stats.record_failed(entry.command_index);
             return self.abort_with_error(None, &node_error::EXEC_ABORT, output);
         }
-        let has_watches = self.gateway.service.watch_status(self.session.id).is_some();
-        let (writes, is_denyoom) = (transaction.writes(), transaction.is_denyoom);
-        let is_paused = self.gateway.parked.is_paused(writes, transaction.pauses_as_write);
         let conditions = match parse_conditions(args, self.session.options.db.get()) {
             Ok(conditions) => conditions,
-            Err(error) => {
-                drop(queued);
-                return self.abort_with_cause(entry, &error, output);
-            }
+            Err(error) => return self.abort_with_cause(entry, &error, output),
         };
         if let Some(client) = self.session.standalone() {
-            drop(queued);
             return self.forward_transaction(client, (entry, args), output);
         }
-        let has_checks = has_watches || !conditions.is_empty();
-        let decision = match self.route_transaction(transaction, &conditions, has_checks) {
-            RouteDecision::Execute => self.check_transaction_speculation(transaction, has_checks),
-            other => other,
-        };
-        let decision = self.check_min_replicas(decision, |runner| {
-            runner.has_queued(|kind, it| kind == ItemKind::Write && it.changes_data())
-        });
-        let decision = match decision {
-            RouteDecision::Execute
-                if self.has_joined_batch
-                    && transaction.has_leader_only_read
-                    && self.session.proxy().is_some() =>
-            {
-                RouteDecision::Wait(ConnectionState::Batch)
-            }
-            RouteDecision::Execute if !writes => self.check_transaction_expiry(transaction),
-            RouteDecision::Execute if transaction.has_scripts => self.admit_script(),
-            other => other,
-        };
-        drop(queued);
-        match decision {
-            RouteDecision::Execute if is_denyoom && self.gateway.service.is_out_of_memory() => {
-                return match self.wait_for_eviction_or_reject() {
-                    RouteDecision::Wait(reason) => StepResult::ParkAndRetry(reason),
-                    _ => self.abort_with_cause(entry, &error::OUT_OF_MEMORY, output),
+        let plan = match self.check_exec(&conditions, output) {
+            Ok(plan) => plan,
+            Err(Refusal::Wait(reason)) => return StepResult::ParkAndRetry(reason),
+            Err(Refusal::Reject(error)) => {
+                return match error.code() {
+                    "READONLY" | "NOREPLICAS" | "OOM" | "WRONGTYPE" => {
+                        self.abort_with_cause(entry, &error, output)
+                    }
+                    _ => self.abort_with_error(Some(entry), &error, output),
                 };
             }
-            RouteDecision::Execute => {}
-            RouteDecision::Reject(error) if matches!(error.code(), "READONLY" | "NOREPLICAS") => {
-                return self.abort_with_cause(entry, &error, output);
-            }
-            RouteDecision::Reject(error) => {
-                return self.abort_with_error(Some(entry), &error, output);
-            }
-            RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
-        }
-        if is_paused {
-            return StepResult::ParkAndRetry(ConnectionState::Paused);
-        }
-        if (writes || self.has_joined_batch)
-            && let Some(reason) = self.prepare_to_join_batch(output)
-        {
-            return StepResult::ParkAndRetry(reason);
-        }
-        let service = &self.gateway.service;
-        let now_ms = service.now_ms();
-        let checks = (has_watches, &conditions[..]);
-        let ends_batch = match self.check_keys((entry, args), checks, (writes, now_ms), output) {
-            ControlFlow::Continue(has_ttl) => writes && has_ttl,
-            ControlFlow::Break(step) => return step,
         };
-        let decision = self.admit(|is_overdue| {
-            let queued = self.session.transaction.borrow();
-            service.admit_transaction(queued.as_ref().expect("it is still queued"), is_overdue)
-        });
-        match decision {
-            RouteDecision::Execute => {}
-            RouteDecision::Reject(error) => return self.abort_with_cause(entry, &error, output),
-            RouteDecision::Wait(reason) => return StepResult::ParkAndRetry(reason),
-        }
         let transaction = self.session.transaction.take().expect("the transaction is still queued");
         self.gateway.unwatch(self.session);
         self.count_call(entry);
-        if !writes && !self.has_joined_batch {
+        let ExecPlan::Run { stamp_ms } = plan else {
+            self.gateway.instruments.monitor_exec(self.session, entry, *args);
+            #[expect(
+                clippy::redundant_closure_for_method_calls,
+                reason = "generic over the lifetime"
+            )]
+            self.reply_in_order(output, |reply| reply.null_array());
+            return StepResult::Next;
+        };
+        if !transaction.writes() && !self.has_joined_batch {
             return self.start_read_only(transaction, entry, args, output);
         }
         self.join_batch(&transaction, entry, args);
-        if ends_batch {
-            // Stamp the entry with the time of the check, so that no watched key expires in
-            // between.
-            service.propose_at(now_ms);
+        if let Some(stamp_ms) = stamp_ms {
+            self.gateway.service.propose_at(stamp_ms);
+        } else if !self.is_barrier(&transaction) {
+            return StepResult::Next;
         }
-        if ends_batch || self.is_barrier(&transaction) {
-            StepResult::ParkAfter(ConnectionState::Batch)
-        } else {
-            StepResult::Next
+        StepResult::ParkAfter(ConnectionState::Batch)
+    }
+
+    /// Checks the queued transaction, its watched keys and its conditions, and reserves its memory.
+    fn check_exec(&mut self, conditions: &[Condition], output: &[u8]) -> Checked<ExecPlan> {
+        let (service, queued) = (&self.gateway.service, self.session.transaction.borrow());
+        let transaction = &**queued.as_ref().expect("EXEC was preceded by MULTI");
+        let has_checks = service.watch_status(self.session.id).is_some() || !conditions.is_empty();
+        let (writes, is_denyoom) = (transaction.writes(), transaction.is_denyoom);
+        let has_scripts = writes && transaction.has_scripts;
+        let access = Access { writes, reads: !writes, is_denyoom, has_scripts };
+        self.check::<false>(Subject::Transaction { transaction, conditions, has_checks }, access)?;
+        if self.gateway.parked.is_paused(writes, transaction.pauses_as_write) {
+            return Err(Refusal::Wait(ConnectionState::Paused));
         }
+        // The connection's own writes in the open batch may change a checked key.
+        if self.has_joined_batch
+            && (has_checks || transaction.has_leader_only_read && self.session.proxy().is_some())
+        {
+            return Err(Refusal::Wait(ConnectionState::Batch));
+        }
+        if writes || self.has_joined_batch {
+            self.prepare_to_join_batch(output)?;
+        }
+        let mut stamp_ms = None;
+        if has_checks {
+            let (now_ms, decides_expiry) = (service.now_ms(), self.decides_expiry());
+            let check =
+                service.check_keys(self.session.id, conditions, writes, decides_expiry, now_ms);
+            match check.map_err(Refusal::Reject)? {
+                KeyCheck::Passed { has_ttl } => stamp_ms = (writes && has_ttl).then_some(now_ms),
+                KeyCheck::Failed => return Ok(ExecPlan::ReplyNull),
+                // Writes that might touch a key could keep arriving forever. Aborting is always safe.
+                _ if self.wait_timed_out() => return Ok(ExecPlan::ReplyNull),
+                KeyCheck::WriteInFlight => return Err(Refusal::Wait(ConnectionState::InFlight)),
+                KeyCheck::ExpiryPending => return Err(Refusal::Wait(ConnectionState::Expiry)),
+            }
+        }
+        self.admit(|is_overdue| service.admit_transaction(transaction, is_overdue))?;
+        Ok(ExecPlan::Run { stamp_ms })
     }
 
     /// Adds a transaction to the open batch. `entry` and `args` are those of its `EXEC`.
@@ -345,70 +343,6 @@ impl Runner<'_> {
         let recheck = |request: &Request<'_>| self.recheck_permissions(request);
         self.gateway.service.submit_transaction(self.session, transaction, &exec, &recheck);
         self.has_joined_batch = true;
-    }
-
-    /// Checks the watched keys and the conditions of an `EXEC` at `now_ms`. If it may run, continues
-    /// with whether that depends on an expiration time.
-    fn check_keys(
-        &mut self,
-        (entry, args): (&CommandEntry, &Args<'_>),
-        (has_watches, conditions): (bool, &[Condition]),
-        (writes, now_ms): (bool, u64),
-        output: &mut Vec<u8>,
-    ) -> ControlFlow<StepResult, bool> {
-        let (service, mut has_ttl) = (&self.gateway.service, false);
-        if has_watches {
-            let check =
-                service.check_watches(self.session.id, writes && !self.has_joined_batch, now_ms);
-            if let Some(watches_ttl) = self.resolve_check(check)? {
-                has_ttl = watches_ttl;
-            } else {
-                self.gateway.instruments.monitor_exec(self.session, entry, *args);
-                return ControlFlow::Break(self.reply_exec_null(entry, output));
-            }
-        }
-        if conditions.is_empty() {
-            return ControlFlow::Continue(has_ttl);
-        }
-        if self.has_joined_batch {
-            return ControlFlow::Break(StepResult::ParkAndRetry(ConnectionState::Batch));
-        }
-        match service.check_conditions(conditions, writes, self.decides_expiry(), now_ms) {
-            Ok(check) => match self.resolve_check(check)? {
-                Some(conditions_ttl) => ControlFlow::Continue(has_ttl || conditions_ttl),
-                None => ControlFlow::Break(self.reply_exec_null(entry, output)),
-            },
-            Err(error) => ControlFlow::Break(self.abort_with_cause(entry, &error, output)),
-        }
-    }
-
-    /// Turns the shard's check of watched keys or conditions into a decision: `None` if `EXEC`
-    /// replies with null, otherwise whether the result depends on an expiration time.
-    /// Breaks if the connection must wait and check again.
-    fn resolve_check(&self, check: KeyCheck) -> ControlFlow<StepResult, Option<bool>> {
-        let wait = |reason| ControlFlow::Break(StepResult::ParkAndRetry(reason));
-        let reason = match check {
-            KeyCheck::Failed => return ControlFlow::Continue(None),
-            // The connection's own writes in the open batch may change a key.
-            _ if self.has_joined_batch => return wait(ConnectionState::Batch),
-            KeyCheck::Passed { has_ttl } => return ControlFlow::Continue(Some(has_ttl)),
-            KeyCheck::WriteInFlight => ConnectionState::InFlight,
-            KeyCheck::ExpiryPending => ConnectionState::Expiry,
-        };
-        // Writes that might touch a key could keep arriving forever. Aborting is always safe.
-        if self.wait_timed_out() { ControlFlow::Continue(None) } else { wait(reason) }
-    }
-
-    /// Answers EXEC with null, because a watched key has changed or a condition does not hold.
-    #[expect(
-        clippy::redundant_closure_for_method_calls,
-        reason = "the method is not generic over the writer's lifetime"
-    )]
-    fn reply_exec_null(&mut self, entry: &CommandEntry, output: &mut Vec<u8>) -> StepResult {
-        self.gateway.discard_transaction(self.session);
-        self.count_call(entry);
-        self.reply_in_order(output, |reply| reply.null_array());
-        StepResult::Next
     }
 
     /// Runs a read-only transaction immediately, without a log entry. `entry` and `args` are those
@@ -480,8 +414,7 @@ impl Runner<'_> {
     }
 
     pub(super) fn count_call(&mut self, entry: &CommandEntry) {
-        self.command_count += 1;
-        self.last_command = Some(entry.command_index);
+        self.count_command(entry);
         self.timer.before_command(entry);
         self.timer.after_command(entry);
     }

@@ -88,6 +88,7 @@ impl DirectAccess {
         let is_special = info.read_variant.is_some()
             || info.is_leader_only_read
             || info.has(Flags::BLOCKING)
+            || info.has(Flags::ADMIN)
             || info.command.spec.min_engine_version > 0;
         match info.command.run {
             Run::Read(_) if !is_special => Some(DirectAccess::Read),

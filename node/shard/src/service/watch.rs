@@ -155,32 +155,18 @@ impl<F: Frontend> Watches for Service<F> {
         })
     }
 
-    fn check_watches(&self, client: ClientId, writes: bool, now_ms: u64) -> KeyCheck {
-        let (watches, engine) = (self.watches.borrow(), self.engine.borrow());
-        let keys = match watches.by_client.get(&client) {
-            None => return KeyCheck::Passed { has_ttl: false },
-            Some(Watcher::Invalidated) => return KeyCheck::Failed,
-            Some(Watcher::Watching(keys)) => keys,
-        };
-        let has_expired = |watched: &WatchedKey| {
-            watched.has_ttl() && !is_live(engine.key_state(watched.db, &watched.key, now_ms))
-        };
-        if keys.iter().any(has_expired) {
-            KeyCheck::Failed
-        } else if writes && self.may_change(|key| keys.iter().any(|watched| *watched.key == *key)) {
-            KeyCheck::WriteInFlight
-        } else {
-            KeyCheck::Passed { has_ttl: keys.iter().any(WatchedKey::has_ttl) }
-        }
-    }
-
-    fn check_conditions(
+    fn check_keys(
         &self,
+        client: ClientId,
         conditions: &[Condition],
         writes: bool,
         decides_expiry: bool,
         now_ms: u64,
     ) -> Result<KeyCheck> {
+        let mut has_ttl = match self.check_watches(client, writes, now_ms) {
+            KeyCheck::Passed { has_ttl } if !conditions.is_empty() => has_ttl,
+            check => return Ok(check),
+        };
         if writes && self.may_change(|key| conditions.iter().any(|it| it.key == key)) {
             return Ok(KeyCheck::WriteInFlight);
         }
@@ -190,7 +176,7 @@ impl<F: Frontend> Watches for Service<F> {
             return Ok(KeyCheck::ExpiryPending);
         }
         let expiry_cutoff_ms = self.frontend().expiry_cutoff_ms(now_ms);
-        let (mut all_hold, mut has_ttl) = (true, false);
+        let mut all_hold = true;
         for condition in conditions {
             let state = state_at(condition, expiry_cutoff_ms);
             has_ttl |= matches!(state, KeyState::Live { expire_at_ms: Some(_) });
@@ -213,6 +199,25 @@ impl<F: Frontend> Service<F> {
             watchers.iter().map(|(db, _)| db).collect::<BTreeSet<_>>().len()
         };
         self.watches.borrow().by_key.values().map(database_count).sum()
+    }
+
+    fn check_watches(&self, client: ClientId, writes: bool, now_ms: u64) -> KeyCheck {
+        let (watches, engine) = (self.watches.borrow(), self.engine.borrow());
+        let keys = match watches.by_client.get(&client) {
+            None => return KeyCheck::Passed { has_ttl: false },
+            Some(Watcher::Invalidated) => return KeyCheck::Failed,
+            Some(Watcher::Watching(keys)) => keys,
+        };
+        let has_expired = |watched: &WatchedKey| {
+            watched.has_ttl() && !is_live(engine.key_state(watched.db, &watched.key, now_ms))
+        };
+        if keys.iter().any(has_expired) {
+            KeyCheck::Failed
+        } else if writes && self.may_change(|key| keys.iter().any(|watched| *watched.key == *key)) {
+            KeyCheck::WriteInFlight
+        } else {
+            KeyCheck::Passed { has_ttl: keys.iter().any(WatchedKey::has_ttl) }
+        }
     }
 
     /// Whether a write that is open or in flight may change a key for which `is_checked` holds.

@@ -1,0 +1,202 @@
+//! Decides whether a request for data runs now, waits or is rejected. Commands, scripts, queued
+//! commands and transactions all pass [`Runner::check`], once the user may run them.
+//!
+//! # Direct commands
+//!
+//! Ordinary data commands cannot change the result of the checks that depend only on the connection
+//! and the node. That result is computed once per pipeline, and again after any other command. With
+//! `IS_DIRECT`, those checks are compiled out.
+//!
+//! # Speculation
+//!
+//! A read that could observe the uncommitted writes of a batch with scripts waits
+//! ([`ConnectionState::Speculation`]) and runs before the next such batch.
+//!
+//! # Expiry
+//!
+//! A read hides only what has expired at the last applied timestamp. Hiding a key by the local
+//! clock would not be linearizable: an entry that is still replicating, or the next leader with a
+//! slower clock, could extend the key's lifetime afterwards. An expiry is *pending* when the clock
+//! has passed it but the last applied timestamp has not. If a read could observe one, the
+//! connection waits ([`ConnectionState::Expiry`]) until an entry with the current time has been applied.
+//! Followers never wait: they see an expiry when it reaches them through the log.
+
+use quoris_engine::scripting::NO_REPLICAS;
+use quoris_engine::spec::Flags;
+use quoris_engine::{Args, CommandError, version};
+use quoris_shard_api::{Condition, ItemKind, Keys, Transaction};
+
+use super::run::Runner;
+use crate::chunk::ParsedCommand;
+use crate::min_replicas::Followers;
+use crate::registry::{CommandEntry, MultiRole};
+use crate::session::ConnectionState;
+
+/// Why a request does not run now.
+pub(super) enum Refusal {
+    Reject(CommandError),
+    Wait(ConnectionState),
+}
+
+pub(super) type Checked<T = ()> = Result<T, Refusal>;
+
+#[derive(Clone, Copy)]
+pub(super) enum Subject<'a> {
+    Command {
+        entry: &'a CommandEntry,
+        parsed: &'a ParsedCommand,
+        input: &'a [u8],
+    },
+    /// `has_checks` is set if it has watched keys or conditions.
+    Transaction {
+        transaction: &'a Transaction,
+        conditions: &'a [Condition],
+        has_checks: bool,
+    },
+}
+
+/// What a request does if it passes.
+#[derive(Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "the properties are independent")]
+pub(super) struct Access {
+    /// It needs a log entry.
+    pub(super) writes: bool,
+    /// Its reply comes from the applied state.
+    pub(super) reads: bool,
+    pub(super) is_denyoom: bool,
+    /// It runs a script that may write.
+    pub(super) has_scripts: bool,
+}
+
+impl Access {
+    #[inline]
+    pub(super) fn of(entry: &CommandEntry, writes: bool) -> Self {
+        let is_denyoom = writes && entry.has(Flags::DENYOOM);
+        Access { writes, reads: !writes, is_denyoom, has_scripts: writes && entry.uses_interpreter }
+    }
+}
+
+impl Runner<'_> {
+    /// Checks the slots, the lease, the state that a read would see, the followers and the memory.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
+    pub(super) fn check<const IS_DIRECT: bool>(
+        &mut self,
+        subject: Subject<'_>,
+        access: Access,
+    ) -> Checked {
+        let Runner { gateway, session, .. } = *self;
+        match subject {
+            Subject::Command { entry, parsed, input } => {
+                let slot = parsed.prepared.map(|key| key.slot);
+                let is_owned = gateway.routing.is_single_shard()
+                    || self.owns_only_key(entry, &parsed.args(input), slot)
+                    || entry.keys == Keys::None;
+                if !(IS_DIRECT && is_owned) {
+                    self.route_command(entry, &parsed.args(input), is_owned, access)?;
+                    self.check_engine_version(entry)?;
+                }
+                if access.reads
+                    && (self.leader_state().has_pending_expiry
+                        || !IS_DIRECT && (self.state.is_speculative || entry.uses_interpreter))
+                {
+                    self.check_read(entry, &parsed.args(input), session.options.db.get())?;
+                }
+            }
+            Subject::Transaction { transaction, conditions, has_checks } => {
+                self.route_transaction(transaction, conditions, has_checks)?;
+                if has_checks && self.state.is_speculative {
+                    return Err(self.wait(ConnectionState::Speculation));
+                }
+                for (_, it) in transaction.requests().take_while(|_| access.reads) {
+                    self.check_read(gateway.registry.entry(it.command_index), &it.args, it.db)?;
+                }
+            }
+        }
+        if !IS_DIRECT && access.writes && !gateway.min_replicas.is_met() {
+            self.check_min_replicas(subject)?;
+        }
+        if !IS_DIRECT && access.has_scripts {
+            self.admit_script()?;
+        }
+        if access.is_denyoom && gateway.service.is_out_of_memory() {
+            return Err(self.wait_for_eviction_or_reject());
+        }
+        Ok(())
+    }
+
+    /// Updates and returns `is_unconstrained`.
+    #[inline(never)]
+    pub(super) fn check_constraints(&mut self) -> bool {
+        let Runner { gateway, session, state, .. } = *self;
+        self.is_unconstrained = session.auth.is_unrestricted()
+            && session.standalone().is_none()
+            && !(session.is_subscriber() || session.is_in_multi())
+            && !(state.is_loading || state.is_running_script || state.is_speculative)
+            && session.waits.read_retry_at.get().is_none()
+            && !gateway.routing.has_master()
+            && gateway.min_replicas.is_met()
+            && !gateway.parked.is_paused(/* writes */ true, /* pauses_as_write */ true)
+            && self.leader_state().has_lease;
+        self.is_unconstrained
+    }
+
+    /// Rejects a command that is newer than the shard's engine version, because older replicas
+    /// could not apply it.
+    #[inline]
+    pub(super) fn check_engine_version(&self, entry: &CommandEntry) -> Checked {
+        if entry.awaits_upgrade(|| self.gateway.service.engine_version()) {
+            return Err(Refusal::Reject(version::UPGRADE_PENDING));
+        }
+        Ok(())
+    }
+
+    /// Delays a read that could observe an uncommitted write or a pending expiry.
+    #[inline(never)]
+    pub(super) fn check_read(&mut self, entry: &CommandEntry, args: &Args<'_>, db: u16) -> Checked {
+        if self.has_joined_batch {
+            // It runs in the entry of the preceding write, at that timestamp.
+            return Ok(());
+        }
+        let service = &self.gateway.service;
+        let reads_keys = !entry.has_handler || entry.multi_role == MultiRole::Watch;
+        if self.state.is_speculative
+            && if reads_keys {
+                service.may_observe_speculation(entry, args)
+            } else {
+                entry.observes_data
+            }
+        {
+            return Err(self.wait(ConnectionState::Speculation));
+        }
+        if reads_keys
+            && !self.session.waits.time_committed.get()
+            && self.decides_expiry()
+            && service.may_observe_expiry(entry, args, db, self.state.now_ms)
+        {
+            return Err(self.wait(ConnectionState::Expiry));
+        }
+        Ok(())
+    }
+
+    /// Whether this node decides when keys expire.
+    pub(super) fn decides_expiry(&mut self) -> bool {
+        self.leader_state().is_leader && !self.gateway.expires_by_local_clock()
+    }
+
+    /// Applies `min-replicas-to-write`.
+    #[cold]
+    fn check_min_replicas(&self, subject: Subject<'_>) -> Checked {
+        let changes_data = match subject {
+            Subject::Command { entry, .. } => entry.changes_data(),
+            Subject::Transaction { .. } => {
+                self.has_queued(|kind, it| kind == ItemKind::Write && it.changes_data())
+            }
+        };
+        match changes_data.then(|| self.gateway.min_replicas.followers()) {
+            None | Some(Followers::Enough) => Ok(()),
+            Some(Followers::Awaited) => Err(self.wait(ConnectionState::Leader)),
+            Some(Followers::TooFew) => Err(Refusal::Reject(NO_REPLICAS)),
+        }
+    }
+}
