@@ -112,10 +112,8 @@ impl Harness {
     pub fn run_step(&mut self, step: &Step) {
         self.received.iter_mut().for_each(Vec::clear);
         if step.has_command(b"subscribe") {
-            // A gateway that lags would deliver older messages of scripts. `INFO` waits for the write.
-            for gateway in &mut self.gateways {
-                gateway.call(&BARRIER).and(gateway.call(&["INFO", "server"])).expect("it replies");
-            }
+            // A gateway that lags would deliver older messages of scripts.
+            self.synchronize_gateways();
         }
         if self.connections[step.connection].pending_replies > 0 {
             let mode = if step.unblocks_with_error { "ERROR" } else { "TIMEOUT" };
@@ -153,9 +151,20 @@ impl Harness {
                 break;
             }
             std::thread::sleep(Duration::from_millis(10));
-            self.drain();
+            self.wait_until_quiescent(step);
+        }
+        if step.has_command(b"kill") {
+            // The leader must learn that a blocked client is gone.
+            self.synchronize_gateways();
         }
         text
+    }
+
+    /// Writes through each gateway. `INFO` then waits until that node has applied the write.
+    fn synchronize_gateways(&mut self) {
+        for gateway in &mut self.gateways {
+            gateway.call(&BARRIER).and(gateway.call(&["INFO", "server"])).expect("it replies");
+        }
     }
 
     fn compare_received(&self, step: &Step, reference: &Harness) -> String {
