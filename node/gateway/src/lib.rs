@@ -39,7 +39,8 @@
 //! composition    gateway
 //! components     acl, notifications, tracking, pubsub, observe, parking
 //! clients        clients, session, unauthenticated
-//! values         registry, routing, users, stats, trace, socket, tls, node_error, cross_slot
+//! values         registry, routing, users, stats, trace, socket, tls, node_error, cross_slot,
+//!                remote
 //! ```
 //!
 //! The gateway reaches its shard only through [`Gateway::service`], so it has no access to a
@@ -69,6 +70,7 @@ pub mod process;
 pub mod pubsub;
 pub mod registry;
 mod release;
+pub mod remote;
 mod replies;
 mod routing;
 mod scripts;

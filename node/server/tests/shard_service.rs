@@ -270,7 +270,7 @@ impl TestShard {
             apply_monitor: ApplyMonitor::open(&*env.disk, env.data.path()).expect("it is new"),
         });
         let (node, registry) =
-            (Rc::new(TestNode::default()), Registry::new(std::iter::empty(), |_| false));
+            (Rc::new(TestNode::default()), Registry::new(std::iter::empty(), |_| None));
         shard.set_host(Rc::downgrade(&node) as Weak<dyn Host>);
         let commands = CommandSet {
             commands: registry.entries().iter().map(|entry| **entry).collect(),
@@ -459,7 +459,9 @@ fn blocked_pops_are_served_in_order_by_the_entry_of_the_push() {
 fn watch_waits_for_a_write_in_flight_and_fails_after_it() {
     with_shard(async |shard| {
         let (watcher, writer) = (TestClient::new(1), TestClient::new(2));
-        let check = || shard.service.check_watches(watcher.id, true, shard.service.now_ms());
+        let check = || {
+            shard.service.check_keys(watcher.id, &[], true, true, shard.service.now_ms()).unwrap()
+        };
         shard.service.watch(watcher.id, 0, b"key");
         shard.submit(&writer, &["SET", "other", "1"]);
         assert_eq!(check(), KeyCheck::Passed { has_ttl: false });

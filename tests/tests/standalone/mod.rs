@@ -16,6 +16,7 @@ mod jobs;
 mod memory;
 mod outages;
 mod pipelines;
+mod scope;
 mod sentinel;
 mod shards;
 

@@ -15,7 +15,7 @@ use quoris_topology::ShardId;
 use tokio::time::Instant;
 
 pub use self::client::{Client, Environment, Route, Status, Target};
-pub use self::split::Split;
+pub use self::split::{ShardMerge, Split};
 pub use self::unit::{Effect, Failure, ForwardedTransaction, Part, UnitKind, Watch, WatchedSlot};
 use crate::channel::{Link, Sender};
 use crate::{ClientId, StreamError};
@@ -95,6 +95,13 @@ pub struct Settlement {
     pub has_feed_gap: bool,
     /// There was an earlier feed, so keyspace notifications may have been missed.
     pub resumes_feed: bool,
+}
+
+impl Settlement {
+    /// Whether the log has commands of the client's request in doubt.
+    pub fn has_executed(&self, client: ClientId) -> bool {
+        self.records.range((client, 0)..=(client, u64::MAX)).next().is_some()
+    }
 }
 
 /// A gateway's end of its streams to the leaders.

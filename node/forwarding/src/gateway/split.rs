@@ -11,10 +11,23 @@ use std::collections::BTreeMap;
 
 use quoris_engine::{Args, SLOT_COUNT, Slot, SlotSet};
 use quoris_resp::{Protocol, Writer, encode_command, parse_i64, split_reply};
-use quoris_shard_api::CommandInfo;
 use quoris_topology::{ShardId, Topology};
 
 use super::Target;
+
+/// How the replies of several shards become one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShardMerge {
+    Sum,
+    Concatenate,
+    FirstNotNull,
+    AllSucceeded,
+    OneSucceeded,
+    /// The conjunction of arrays of 0 and 1.
+    LogicalAnd,
+    /// One shard replies, which the first argument after the command's name selects.
+    Cursor,
+}
 
 pub(super) struct Part {
     pub(super) target: Target,
@@ -46,7 +59,7 @@ enum Coverage {
 /// By shard, or under `None` for slots without an owner.
 type Parts<T> = BTreeMap<Option<ShardId>, T>;
 
-/// How the replies are combined.
+/// The combination of the replies so far.
 enum Merge {
     /// They are equal.
     Last,
@@ -89,30 +102,31 @@ impl Split {
         Some(Split::new(Coverage::Keys { width, remaining, parts: Parts::new() }, merge))
     }
 
-    /// Splits a command without keys. Returns `None` unless it concerns all shards and can be
-    /// split. `RANDOMKEY` starts at a slot that depends on `seed`.
-    pub fn keyless(entry: &CommandInfo, args: &Args<'_>, seed: u64) -> Option<Self> {
-        let slots =
-            |first| Coverage::Slots { first, remaining: SlotSet::all(), parts: Parts::new() };
-        let shards = || Coverage::Shards { done: Vec::new() };
-        let (coverage, merge) = match (entry.container, entry.command.spec.name) {
-            (None, "dbsize") => (slots(0), Merge::Sum(0)),
-            (None, "keys") => (slots(0), Merge::Concatenate(0, Vec::new())),
-            (None, "randomkey") => (slots(slot_of_cursor(seed).number()), Merge::FirstNotNull),
-            (None, "flushdb" | "flushall") => (slots(0), Merge::Last),
-            (None, "scan") => {
-                // The shard rejects a malformed cursor.
-                let first = slot_of_cursor(parse_cursor(&args[1]).unwrap_or(0));
-                (Coverage::Cursor { first, last: first }, Merge::Last)
-            }
-            (Some("script"), "exists") => (shards(), Merge::All(vec![true; args.len() - 2])),
-            (Some("script"), "load" | "flush") | (None, "quoris.setting") => {
-                (shards(), Merge::Last)
-            }
-            (Some("script" | "function"), "kill") => (shards(), Merge::FirstSuccess),
-            _ => return None,
+    /// Splits a command for the owners of all slots. `RANDOMKEY` starts at a slot that depends on
+    /// `seed`.
+    pub fn by_slot(rule: ShardMerge, first_argument: Option<&[u8]>, seed: u64) -> Self {
+        let coverage = if rule == ShardMerge::Cursor {
+            // The shard rejects a malformed cursor.
+            let first = slot_of_cursor(first_argument.and_then(parse_cursor).unwrap_or(0));
+            Coverage::Cursor { first, last: first }
+        } else {
+            let first = slot_of_cursor(seed).number();
+            Coverage::Slots { first, remaining: SlotSet::all(), parts: Parts::new() }
         };
-        Some(Split::new(coverage, merge))
+        Split { coverage, ..Split::by_shard(rule) }
+    }
+
+    /// Splits a command for all shards.
+    pub fn by_shard(rule: ShardMerge) -> Self {
+        let merge = match rule {
+            ShardMerge::Sum => Merge::Sum(0),
+            ShardMerge::Concatenate => Merge::Concatenate(0, Vec::new()),
+            ShardMerge::FirstNotNull => Merge::FirstNotNull,
+            ShardMerge::AllSucceeded | ShardMerge::Cursor => Merge::Last,
+            ShardMerge::OneSucceeded => Merge::FirstSuccess,
+            ShardMerge::LogicalAnd => Merge::All(Vec::new()),
+        };
+        Split::new(Coverage::Shards { done: Vec::new() }, merge)
     }
 
     fn new(coverage: Coverage, merge: Merge) -> Self {
@@ -267,6 +281,7 @@ impl Split {
                 bytes.extend_from_slice(element);
             }),
             Merge::All(all) => {
+                all.resize(elements(reply).count(), true);
                 all.iter_mut()
                     .zip(elements(reply))
                     .for_each(|(all, it)| *all &= integer(it) == Some(1));

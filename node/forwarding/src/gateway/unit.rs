@@ -64,11 +64,9 @@ pub enum UnitKind {
     },
     /// `WATCH`, with the slot by which it was routed.
     Watch(Option<WatchedSlot>),
-    /// A node command that concerns the leader. The session table does not record it, so it is sent
-    /// again only if `is_repeatable`.
-    Node {
-        is_repeatable: bool,
-    },
+    /// A node command that concerns the leader. The session table does not record it, so it is not
+    /// sent again.
+    Node,
     Transaction(Box<ForwardedTransaction>),
     /// A node command that the gateway runs once the replies before it are delivered.
     Local,
@@ -88,10 +86,9 @@ impl UnitKind {
     /// Whether it may change the state of the shard.
     pub fn writes(&self) -> bool {
         match self {
-            Self::Write => true,
+            Self::Write | Self::Node => true,
             Self::Read | Self::Watch(_) | Self::Local | Self::Answered(_) => false,
             Self::Blocking { writes } => *writes,
-            Self::Node { is_repeatable } => !is_repeatable,
             Self::Transaction(transaction) => transaction.writes,
         }
     }

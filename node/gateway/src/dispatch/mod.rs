@@ -19,14 +19,13 @@
 
 mod acl;
 mod admission;
-mod direct;
-mod expiry;
+mod checks;
 mod forward;
 mod pipelining;
+mod remote;
 mod route;
 mod run;
 mod script;
-mod speculation;
 mod transaction;
 
 use std::rc::Rc;
@@ -136,11 +135,7 @@ fn dispatch_commands(
         chunk.prefetch(&*gateway.service, &gateway.registry, input, session.options.db.get());
         for parsed in chunk.parsed() {
             let reply_start = output.len();
-            let step = if runner.run_directly(parsed, input, output) {
-                StepResult::Next
-            } else {
-                runner.run_command(parsed, input, output)
-            };
+            let step = runner.run(parsed, input, output);
             if matches!(step, StepResult::Next | StepResult::ParkAfter(_)) {
                 record_sizes(
                     gateway,
@@ -217,7 +212,7 @@ fn record_sizes(
     let (instruments, request_bytes) = (&gateway.instruments, parsed.end - parsed.start);
     if instruments.tracks_key_usage()
         && let Some(command_index) = parsed.command_index
-        && !is_counted_by_proxy(gateway, session, parsed, reply_bytes)
+        && !is_counted_by_proxy(session, reply_bytes)
     {
         let (bytes_in, bytes_out) = (request_bytes as u64, reply_bytes as u64);
         let usage = ResourceUsage { bytes_in, bytes_out, ..ResourceUsage::default() };
@@ -232,6 +227,7 @@ fn record_sizes(
     for (log, bytes) in logs {
         if log.reaches_threshold(bytes)
             && let Some(command_index) = parsed.command_index
+            && !is_counted_by_proxy(session, reply_bytes)
         {
             let (entry, args) = (gateway.registry.entry(command_index), parsed.args(input));
             let executed = ExecutedCommand {
@@ -246,17 +242,8 @@ fn record_sizes(
     }
 }
 
-/// Whether a command of a standalone client is dispatched a second time on this node, by its proxy.
+/// Whether a command of a standalone client is dispatched a second time, by its proxy.
 #[cold]
-fn is_counted_by_proxy(
-    gateway: &Gateway,
-    session: &Session,
-    parsed: &ParsedCommand,
-    reply_bytes: usize,
-) -> bool {
-    let is_forwarded =
-        session.standalone().is_some() && (reply_bytes == 0 || session.is_in_multi());
-    is_forwarded
-        && gateway.service.replica_state().is_elected
-        && parsed.prepared.is_none_or(|key| gateway.routing.owns(key.slot))
+fn is_counted_by_proxy(session: &Session, reply_bytes: usize) -> bool {
+    session.standalone().is_some() && (reply_bytes == 0 || session.is_in_multi())
 }

@@ -191,10 +191,11 @@ fn has_ended(mut frames: LeaderFrames) -> bool {
 fn on_client_message(gateway: &Rc<Gateway>, shard: ShardId, client: u64, body: Body) {
     let Some(session) = gateway.clients.get(client) else { return };
     let Some(client) = session.standalone() else { return };
-    if let Body::Response(wire::Response { log_index: log_index @ 1.., .. }) = body
-        && shard == gateway.cluster.view.shard_id()
-    {
-        session.last_write_index.set(Some(LogIndex(log_index)));
+    if let Body::Response(wire::Response { log_index: log_index @ 1.., .. }) = body {
+        session.record_write(shard);
+        if shard == gateway.cluster.view.shard_id() {
+            session.last_write_index.set(Some(LogIndex(log_index)));
+        }
     }
     client.borrow_mut().on_message(&mut gateway.forwarder.borrow_mut(), shard, body);
     advance(gateway, &session);
@@ -215,6 +216,9 @@ fn on_opened(gateway: &Rc<Gateway>, shard: ShardId, settlement: &Settlement) -> 
     update_clients(gateway, sessions, |session, client, forwarder| {
         let id = |number| ForwardedId { session: settlement.session, client: session.id, number };
         let is_fatal = |number| gateway.cluster.peers.fatal_requests().is_reported(id(number));
+        if settlement.has_executed(session.id) {
+            session.record_write(shard);
+        }
         client.settle(forwarder, settlement, is_fatal);
     });
     if settlement.is_expired {

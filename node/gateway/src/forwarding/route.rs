@@ -18,7 +18,7 @@ use crate::cross_slot::{self, KeySet};
 use crate::dispatch::PUBLISH_COMMAND;
 use crate::gateway::Gateway;
 use crate::node_error;
-use crate::registry::{CommandEntry, MultiRole};
+use crate::registry::{CommandEntry, MultiRole, Scope};
 use crate::routing::{for_each_key, runs_script};
 use crate::session::{Mode, Session};
 use crate::transactions::condition_keys;
@@ -252,13 +252,16 @@ impl<'a> Extent<'a> {
         let spans = parse_spans(command);
         let args = Args::new(command, &spans);
         if self.keys.is_cross_slot() {
-            Split::by_key(
-                entry.command.spec.name,
-                &args,
-                gateway.config.borrow().standalone_split_writes(),
-            )
-        } else {
-            Split::keyless(entry, &args, gateway.cluster.peers.next_seed())
+            let splits_writes = gateway.config.borrow().standalone_split_writes();
+            return Split::by_key(entry.command.spec.name, &args, splits_writes);
+        }
+        let first_argument = args.try_get(1 + usize::from(entry.container.is_some()));
+        match entry.scope {
+            Scope::AllSlots(rule) => {
+                Some(Split::by_slot(rule, first_argument, gateway.cluster.peers.next_seed()))
+            }
+            Scope::AllShards(rule) => Some(Split::by_shard(rule)),
+            _ => None,
         }
     }
 

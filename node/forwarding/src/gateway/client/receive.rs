@@ -98,7 +98,7 @@ impl Client {
             }
             let reply = match (&unit.kind, split_reply(&replies)) {
                 // `DEBUG PROTOCOL` can add a push message to its reply.
-                (UnitKind::Node { .. }, _) => std::mem::take(&mut replies),
+                (UnitKind::Node, _) => std::mem::take(&mut replies),
                 (_, Some((reply, _))) => replies.split_to(reply.len()),
                 (_, None) => return self.phase = Phase::Closing,
             };
@@ -159,7 +159,7 @@ impl Client {
             None if is_expired && self.units.iter().any(|unit| unit.kind.writes()) => {
                 self.phase = Phase::Closing;
             }
-            None if matches!(self.units[0].kind, UnitKind::Node { is_repeatable: false }) => {
+            None if matches!(self.units[0].kind, UnitKind::Node) => {
                 self.units[0].fail(Failure::OutcomeUnknown);
             }
             None => {}
