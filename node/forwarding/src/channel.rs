@@ -192,6 +192,10 @@ impl<M: Message> Sender<M> {
         self.bytes
     }
 
+    pub(crate) fn largest_transfer_bytes(&self) -> usize {
+        self.transfers.values().rev().find_map(VecDeque::front).map_or(0, |it| it.total_bytes)
+    }
+
     pub(crate) fn push_bytes(&self) -> usize {
         self.push_bytes
     }

@@ -332,6 +332,11 @@ impl Forwarder {
         self.held.keys().copied()
     }
 
+    #[inline]
+    pub fn own_shard(&self) -> ShardId {
+        self.own_shard
+    }
+
     pub fn stats(&self) -> Stats {
         self.stats
     }

@@ -191,6 +191,15 @@ impl Stream {
         self.sender.bytes()
     }
 
+    /// Whether a large backlog may keep growing, so that it does not delay other clients.
+    /// `spare_bytes` is the memory that one more reply could take.
+    pub fn admits_backlog(&self, spare_bytes: usize) -> bool {
+        let bytes = self.sender.bytes();
+        self.link != Link::Local
+            && bytes <= spare_bytes / 2
+            && bytes - self.sender.largest_transfer_bytes() <= spare_bytes / 32
+    }
+
     /// Removes the client that has [waited](Proxy::wait) longest.
     pub fn pop_waiting(&mut self) -> Option<ClientId> {
         let (client, bytes) = self.waiting.pop_front()?;
@@ -288,11 +297,6 @@ impl Stream {
 
     pub fn epoch(&self) -> u64 {
         self.epoch
-    }
-
-    #[inline]
-    pub fn link(&self) -> Link {
-        self.link
     }
 
     fn send(&mut self, client: ClientId, body: Body) {

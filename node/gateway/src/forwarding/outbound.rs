@@ -193,7 +193,7 @@ fn on_client_message(gateway: &Rc<Gateway>, shard: ShardId, client: u64, body: B
     let Some(client) = session.standalone() else { return };
     if let Body::Response(wire::Response { log_index: log_index @ 1.., .. }) = body {
         session.record_write(shard);
-        if shard == gateway.cluster.view.shard_id() {
+        if shard == gateway.forwarder.borrow().own_shard() {
             session.last_write_index.set(Some(LogIndex(log_index)));
         }
     }

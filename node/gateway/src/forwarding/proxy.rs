@@ -17,8 +17,8 @@ use bytes::Bytes;
 use quoris_bus::ForwardedId;
 use quoris_engine::error::DB_OUT_OF_RANGE;
 use quoris_engine::sessions::RequestId;
+use quoris_forwarding::PAYLOAD_BYTES_MAX;
 use quoris_forwarding::leader::{self, Assumption, Stream};
-use quoris_forwarding::{Link, PAYLOAD_BYTES_MAX};
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::tracking::Mode as WireMode;
 use quoris_resp::Protocol;
@@ -117,12 +117,11 @@ fn drop_if_unreachable(session: &Session, proxy: &Proxy) {
     }
 }
 
-/// Whether requests must wait until responses have been sent. Those of another node continue beside
-/// a large backlog while memory is plentiful.
+/// Whether requests must wait until responses have been sent.
 pub(super) fn is_congested(gateway: &Gateway, stream: &RefCell<Stream>) -> bool {
     let (clients, stream) = (&gateway.clients, stream.borrow());
     stream.backlog_bytes() > clients.limits.buffers.client_bytes_min / 4
-        && (stream.link() == Link::Local || gateway.buffer_bytes() > clients.output_bytes_max() / 2)
+        && !stream.admits_backlog(clients.output_bytes_max())
 }
 
 /// Ends the proxy's blocking command unless it has been served.
