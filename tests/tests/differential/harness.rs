@@ -140,12 +140,13 @@ impl Harness {
         if self.gateways.len() == 1 {
             return self.compare_received(step, reference);
         }
-        let (expected, mut text) = (reference.describe_clients(0), String::new());
+        // All gateways must know of a subscription's end before the next step counts subscribers.
+        let (expected, mut text) = (reference.describe_clients(step), String::new());
         for _ in 0..CATCH_UP_POLLS_MAX {
             text = self.compare_received(step, reference);
-            let mut views = (0..self.gateways.len()).map(|gateway| self.describe_clients(gateway));
-            if let Some(view) = views.find(|view| *view != expected) {
-                let _ = writeln!(text, "a gateway reports {view}\n    Redis reports {expected}");
+            let actual = self.describe_clients(step);
+            if actual != expected {
+                let _ = writeln!(text, "Quoris reports {actual}\n Redis reports {expected}");
             }
             if text.is_empty() {
                 break;
@@ -179,15 +180,18 @@ impl Harness {
         text
     }
 
-    /// Describes the connections and their subscriptions as one gateway reports them.
-    fn describe_clients(&mut self, gateway: usize) -> String {
+    /// Describes the subscriptions, and after a `CLIENT` command also the connections.
+    fn describe_clients(&mut self, step: &Step) -> String {
         const FIELDS: [&str; 6] = ["name=", "db=", "sub=", "psub=", "ssub=", "resp="];
-        let gateway = &mut self.gateways[gateway];
-        let requests =
-            "CLIENT LIST\r\nPUBSUB NUMSUB c d\r\nPUBSUB NUMPAT\r\nPUBSUB SHARDNUMSUB c\r\n";
-        gateway.send(requests.as_bytes()).expect("the connection is open");
-        let [list, counts @ ..] = [(); 4].map(|()| gateway.reply().expect("the server replies"));
-        let list = text(&list);
+        let requests = b"PUBSUB NUMSUB c d\r\nPUBSUB NUMPAT\r\nPUBSUB SHARDNUMSUB c\r\n";
+        self.gateways.iter_mut().for_each(|it| it.send(requests).expect("the connection is open"));
+        let replies = |it: &mut RespConnection| [(); 3].map(|()| it.reply().expect("it replies"));
+        let mut counts: Vec<_> = self.gateways.iter_mut().map(replies).collect();
+        counts.dedup();
+        if !step.has_command(b"client") {
+            return format!("{counts:?}");
+        }
+        let list = text(&self.call(&["CLIENT", "LIST"]));
         let lines = self.connections.iter().filter_map(|connection| {
             list.lines().find(|line| line.starts_with(&format!("id={} ", connection.id)))
         });
@@ -237,19 +241,24 @@ impl Harness {
     /// followed by messages and replies to other connections.
     fn is_quiescent(&mut self) -> bool {
         self.call(&BARRIER);
-        let info = text(&self.call(&["INFO", "clients"]));
-        let (_, rest) = info.split_once("blocked_clients:").expect("INFO has blocked_clients");
-        let blocked = rest.lines().next().expect("the field has a value").parse::<usize>();
         // Redis also counts a client as blocked while a background thread runs its flush.
         let is_blocked = |client: &&str| {
             let flags = client.split(' ').find_map(|field| field.strip_prefix("flags="));
             flags.is_some_and(|flags| flags.contains('b')) && !client.contains(" cmd=flush")
         };
-        let listed = text(&self.call(&["CLIENT", "LIST"])).lines().filter(is_blocked).count();
+        let listed = if self.has_blocked() {
+            text(&self.call(&["CLIENT", "LIST"])).lines().filter(is_blocked).count()
+        } else {
+            0
+        };
+        // On several nodes, `INFO` is too expensive for every poll.
+        let is_counted = self.gateways.len() > 1
+            || text(&self.call(&["INFO", "clients"]))
+                .contains(&format!("\nblocked_clients:{listed}\r"));
         let has_received = self.drain();
         let waiting =
             self.connections.iter().filter(|connection| connection.pending_replies > 0).count();
-        !has_received && blocked == Ok(waiting) && listed == waiting
+        !has_received && is_counted && listed == waiting
     }
 
     /// Reads from all connections and replaces closed ones. Returns whether anything has arrived.
