@@ -103,7 +103,11 @@ impl CrossSlotStats {
 
 /// `CROSSSLOT …`, with the command that adds the rule for `scope`.
 pub(crate) fn error(scope: &Scope) -> CommandError {
-    let error = node_error::CROSS_SLOT;
+    with_rule(&node_error::CROSS_SLOT, scope)
+}
+
+pub(crate) fn with_rule(error: &CommandError, scope: &Scope) -> CommandError {
+    let error = error.as_str().trim_end_matches('.');
     CommandError::text(format!("{error}; to colocate them, run: cluster-cli colocate --{scope}"))
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicBool;
 
-use quoris_tests::client::query_text;
+use quoris_tests::client::{info, query_text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
@@ -212,7 +212,10 @@ fn add_shard_colocates_the_databases_that_need_it_and_remove_shard_is_invisible(
     let [client, other] = &mut [0, 0].map(|node| connect(&cluster, node));
     let keys = Vec::from_iter(fill(other, 200));
     other.call("MGET a b");
-    client.call("SELECT 4");
+    other.call("EVAL \"return redis.call('GET', KEYS[1])\" 1 a");
+    let undeclared = "SELECT 5; EVAL \"return redis.call('GET', ARGV[1])\" 0 a; \
+                      SELECT 6; SORT ids GET name:*; SELECT 4";
+    client.call(undeclared);
     fill(client, 200);
     assert_colocated(client, "");
     // On one shard, a prefix can cover existing keys of any slot.
@@ -226,6 +229,7 @@ fn add_shard_colocates_the_databases_that_need_it_and_remove_shard_is_invisible(
     );
     assert!(!colocate(&cluster, "list").success().contains("db 0"));
     let mut check = || {
+        assert_eq!(client.call(undeclared), "OK; nil; OK; []; OK");
         assert_colocated(client, "");
         assert_colocated(other, "key:1:");
         assert_eq!(
@@ -283,7 +287,7 @@ fn backups_imports_and_exports_keep_colocated_keys() {
 
 #[test]
 fn scripts_cannot_act_on_one_shard_of_a_distributed_database() {
-    let cluster = start(2, 1, &[]);
+    let mut cluster = start(2, 1, &[]);
     colocate(&cluster, "--db 1").success();
     colocate(&cluster, "--prefix job:").success();
     let client = &mut connect(&cluster, 1);
@@ -300,12 +304,34 @@ fn scripts_cannot_act_on_one_shard_of_a_distributed_database() {
     ] {
         assert!(run(db, call, keys).starts_with("CROSSSLOT"), "{call}");
     }
+    for (call, keys, rule) in [
+        ("'SORT', 'ids', 'GET', 'name:*'", "1 ids", "--db 0"),
+        ("'GET', 'app:b'", "0", "--db 0"),
+        ("'GET', 'app:b'", "1 app:a", "--prefix app:"),
+    ] {
+        let reply = run(0, call, keys);
+        assert!(reply.contains(&format!("cluster-cli colocate {rule}")), "{call}: {reply}");
+    }
+    assert_eq!(run(0, "'SORT', 'job:ids', 'GET', 'job:*'", "1 job:ids"), "[]");
     assert_eq!(run(0, "'KEYS', 'job:*'", "1 job:1"), "[job:1]");
     assert_eq!([run(1, "'DBSIZE'", "0"), run(1, "'FLUSHDB'", "0")], ["1", "OK"]);
     // No rule would allow these.
     for commands in ["SWAPDB 2 3", "MULTI; GET a; SELECT 2; GET b; EXEC"] {
         assert!(client.call(commands).ends_with("hash to the same slot"), "{commands}");
     }
+
+    // A colocated database does not need the other shard to load its scripts.
+    let is_on_first = slot_of(&cluster, "db 1").parse::<u16>().expect("a slot") < 8192;
+    let owner = cluster.leader_of(if is_on_first { "b" } else { "a" });
+    cluster.nodes[1 - owner].kill();
+    wait::until("the gateway has noticed", || {
+        info::<u8>(cluster.nodes[owner].address(), "quoris_forwarding_connected")
+            .filter(|it| *it == 0)
+    });
+    let client = &mut connect(&cluster, owner);
+    client.call("SELECT 1");
+    let sha = client.call("SCRIPT LOAD 'return 7'");
+    assert_eq!(client.call(&format!("SCRIPT EXISTS {sha}; EVALSHA {sha} 0")), "[1]; 7");
 }
 
 #[test]

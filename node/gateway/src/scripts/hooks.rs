@@ -15,6 +15,7 @@ use quoris_resp::Writer;
 use tokio::time::Instant;
 
 use super::HeldCalls;
+use crate::cross_slot::{self, KeySet};
 use crate::gateway::Gateway;
 use crate::hooks::Outcome;
 use crate::node_error;
@@ -164,6 +165,14 @@ impl ScriptHooks for NodeScriptHooks {
     fn has_standalone_client(&self) -> bool {
         let script = self.script.borrow();
         script.as_ref().is_some_and(|it| it.session.is_standalone())
+    }
+
+    fn on_cross_slot_call(&self, db: u16, keys: [&[u8]; 2], error: CommandError) -> CommandError {
+        let Some(gateway) = self.gateway.upgrade() else { return error };
+        let topology = gateway.cluster.view.topology();
+        let mut set = KeySet::new(topology.colocation());
+        keys.iter().for_each(|key| set.add(db, key));
+        cross_slot::with_rule(&error, &gateway.forwarder.cross_slot.record(&set, db, "eval"))
     }
 
     fn before_command(&self, args: &Args<'_>, _: u16) {

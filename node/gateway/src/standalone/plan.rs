@@ -5,10 +5,12 @@
 //! slots again, and does not execute what its shard does not own.
 
 use bytes::Bytes;
+use quoris_engine::commands::check_sort_pattern_slots;
 use quoris_engine::{Args, CommandError, Slot};
 use quoris_proto::forwarding as wire;
 use quoris_resp::{Writer, parse_i64, split_reply};
 use quoris_shard_api::parse_spans;
+use quoris_topology::format::Liveness;
 use quoris_topology::{Down, ShardId, Topology};
 use quoris_types::colocation::Colocation;
 
@@ -128,6 +130,13 @@ fn route_first(
 ) -> Result<Option<(ShardId, bool)>, Answer> {
     let (colocation, unit) = (topology.colocation(), &mut client.units[0]);
     let mut extent = Extent::of(gateway, commands, db, colocation);
+    // The scripts of a colocated database run on one shard, and must not depend on the others.
+    if extent.last.is_some_and(prepares_script)
+        && colocation.database_slot(db).is_some()
+        && !reaches_all_shards(gateway, topology)
+    {
+        extent.keys.add(db, b"");
+    }
     if let Some(split) = extent.split(gateway, commands) {
         unit.split = Some(Box::new(split));
         return Ok(None);
@@ -204,6 +213,17 @@ fn sent_commands(client: &Standalone) -> Bytes {
     }
 }
 
+fn prepares_script(entry: &CommandEntry) -> bool {
+    entry.container == Some("script") && matches!(entry.command.spec.name, "load" | "exists")
+}
+
+/// A ping to a hung leader fails seconds before its stream does.
+fn reaches_all_shards(gateway: &Gateway, topology: &Topology) -> bool {
+    let is_alive = |node| gateway.cluster.monitor.health_of(node).liveness == Liveness::Alive;
+    let mut shards = topology.shards().iter();
+    shards.all(|it| gateway.forwarder.epoch(it.id).is_some() && it.leader.is_none_or(is_alive))
+}
+
 fn unassigned() -> Answer {
     Answer::Error(CommandError::text(Down::SlotNotServed.to_string()))
 }
@@ -276,6 +296,10 @@ impl<'a> Extent<'a> {
             }
             if !has_keys {
                 extent.add_keyless(entry, db, colocation);
+            } else if check_sort_pattern_slots(colocation, db, entry.command, &args).is_err() {
+                // The pattern can name any key of the database.
+                extent.keys.add(db, b"");
+                extent.has_all_slots = true;
             }
         }
         extent

@@ -100,7 +100,7 @@ impl<W: Backend> Dispatcher<W> {
         let seed = backend.next_random();
         let (slots, hooks) = backend.view(db, 0, |cx| {
             let hooks = cx.scripting.hooks.clone().filter(|hooks| hooks.is_observing());
-            (SlotRestriction::new(cx, parameters.keys()), hooks)
+            (SlotRestriction::new(cx, parameters.keys(), hooks.as_ref()), hooks)
         });
         Dispatcher { backend, db, seed, slots, caller, hooks }
     }
@@ -161,11 +161,6 @@ impl<W: Backend> Dispatcher<W> {
             return Err(rejection);
         }
         self.slots.check(cx, command, args)?;
-        if cx.settings.multi_shard
-            && self.hooks.as_ref().is_some_and(|it| it.has_standalone_client())
-        {
-            self.slots.check_keyless(cx, command, args)?;
-        }
         command.check_slots(cx.keyspace, cx.db, args)?;
         Ok(CallTarget::Command(command))
     }

@@ -33,6 +33,13 @@ pub trait ScriptHooks {
         false
     }
 
+    /// Called for a standalone client's call that needs a colocation rule in a cluster with several
+    /// shards. The rule must cover `keys`, or all of `db` if one is empty. Returns `error` with
+    /// that advice.
+    fn on_cross_slot_call(&self, _db: u16, _keys: [&[u8]; 2], error: CommandError) -> CommandError {
+        error
+    }
+
     fn before_command(&self, args: &Args<'_>, db: u16);
 
     fn after_command(&self, args: &Args<'_>, db: u16, result: &Result);

@@ -1,10 +1,17 @@
 //! Which commands a script may call, on which keys.
 
-use quoris_types::Slot;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::Cell;
 
+use quoris_types::Slot;
+use quoris_types::colocation::PREFIX_BYTES_MAX;
+
+use super::ScriptHooks;
 use crate::command::context::ReadCx;
 use crate::command::spec::Flags;
 use crate::command::{Args, Command, CommandTable, Run, find_subcommand};
+use crate::commands::check_sort_pattern_slots;
 use crate::error::{CommandError, RULE_CHANGING, Result};
 use crate::settings::Settings;
 
@@ -135,75 +142,114 @@ fn resolve_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&
 /// With a single shard, every key is local and there is no restriction. With several, the shard's
 /// log does not record which slots it owns. The request was routed here by the slot of its declared
 /// keys, so that is the only slot the script may access.
-#[derive(Clone, Copy)]
+///
+/// For a standalone client, a call outside that slot is also reported to the node. That includes a
+/// single shard, so that an operator learns of it before adding a second one.
+#[derive(Default)]
 pub(super) struct SlotRestriction {
-    /// The slot of the declared keys, if there are several shards.
+    /// The slot of the declared keys.
     declared: Option<Slot>,
     /// The declared keys are blocked, so the script was dispatched before that. The change of their
     /// colocation rule waits for it.
     precedes_rule_change: bool,
+    /// False on a single shard once there is nothing more to report.
+    is_checked: Cell<bool>,
+    standalone: Option<StandaloneScript>,
+}
+
+/// What the report of a call outside the declared slot needs.
+struct StandaloneScript {
+    hooks: Rc<dyn ScriptHooks>,
+    db: u16,
+    /// The start of the first declared key; empty if there is none.
+    prefix: Vec<u8>,
+}
+
+/// A call that several shards do not allow.
+struct Violation<'a> {
+    error: CommandError,
+    /// The key outside the declared slot; empty if the call does not name it.
+    key: &'a [u8],
 }
 
 impl SlotRestriction {
     /// In a colocated database, a script without declared keys was routed by the database's slot.
-    pub(super) fn new<'a>(cx: &ReadCx<'_>, mut keys: impl Iterator<Item = &'a [u8]>) -> Self {
-        if !cx.settings.multi_shard {
-            return SlotRestriction { declared: None, precedes_rule_change: false };
+    pub(super) fn new<'a>(
+        cx: &ReadCx<'_>,
+        mut keys: impl Iterator<Item = &'a [u8]>,
+        hooks: Option<&Rc<dyn ScriptHooks>>,
+    ) -> Self {
+        let hooks = hooks.filter(|hooks| hooks.has_standalone_client());
+        if !cx.settings.multi_shard && hooks.is_none() {
+            return SlotRestriction::default();
         }
         let (placement, first) = (cx.keyspace.placement(), keys.next());
         let declared = match first {
             Some(key) => Some(placement.colocation().slot_of(cx.db, key)),
             None => placement.colocation().database_slot(cx.db),
         };
+        let first = first.unwrap_or_default();
         SlotRestriction {
             declared,
-            precedes_rule_change: placement.is_blocked(cx.db, first.unwrap_or_default()),
+            precedes_rule_change: placement.is_blocked(cx.db, first),
+            is_checked: Cell::new(true),
+            standalone: hooks.map(|hooks| StandaloneScript {
+                hooks: Rc::clone(hooks),
+                db: cx.db,
+                prefix: first[..first.len().min(PREFIX_BYTES_MAX)].to_vec(),
+            }),
         }
     }
 
     /// # Errors
-    /// Returns Redis's error if a key is outside the declared slot, and `TRYAGAIN` if its
-    /// colocation rule is being changed.
-    pub(super) fn check(
-        self,
-        cx: &ReadCx<'_>,
-        command: &'static Command,
-        args: &Args<'_>,
-    ) -> Result {
-        if !cx.settings.multi_shard {
+    /// With several shards, returns Redis's error if a key is outside the declared slot, and
+    /// `TRYAGAIN` if its colocation rule is being changed.
+    pub(super) fn check(&self, cx: &ReadCx<'_>, command: &Command, args: &Args<'_>) -> Result {
+        if !self.is_checked.get() {
             return Ok(());
         }
-        let placement = cx.keyspace.placement();
-        for key in command.key_indexes(args).into_iter().map(|index| args.get(index)) {
-            match self.declared {
-                None => return Err(NOT_LOCAL),
-                Some(slot) if slot != placement.colocation().slot_of(cx.db, key) => {
-                    return Err(OTHER_SLOT);
-                }
-                Some(_) if placement.is_blocked(cx.db, key) && !self.precedes_rule_change => {
-                    return Err(RULE_CHANGING);
-                }
-                Some(_) => {}
-            }
+        let Some(Violation { mut error, key }) = self.find_violation(cx, command, args) else {
+            let is_blocked = |index, _| cx.keyspace.placement().is_blocked(cx.db, args.get(index));
+            let must_wait = cx.settings.multi_shard
+                && !self.precedes_rule_change
+                && command.find_key(args, is_blocked).is_some();
+            return if must_wait { Err(RULE_CHANGING) } else { Ok(()) };
+        };
+        // No rule covers several databases.
+        if let Some(script) = self.standalone.as_ref().filter(|script| script.db == cx.db)
+            && !command.spec.concerns_several_databases()
+        {
+            error = script.hooks.on_cross_slot_call(cx.db, [&script.prefix, key], error);
+            self.is_checked.set(cx.settings.multi_shard);
         }
-        Ok(())
+        if cx.settings.multi_shard { Err(error) } else { Ok(()) }
     }
 
-    /// Refuses a command that would cover only this shard's part of a database.
-    pub(super) fn check_keyless(
-        self,
+    fn find_violation<'a>(
+        &self,
         cx: &ReadCx<'_>,
         command: &Command,
-        args: &Args<'_>,
-    ) -> Result {
-        let colocation = cx.keyspace.colocation();
-        let slot = match command.spec.name {
+        args: &Args<'a>,
+    ) -> Option<Violation<'a>> {
+        let colocation = cx.keyspace.placement().colocation();
+        let is_outside =
+            |index, _| self.declared != Some(colocation.slot_of(cx.db, args.get(index)));
+        if let Some(index) = command.find_key(args, is_outside) {
+            let error = if self.declared.is_some() { OTHER_SLOT } else { NOT_LOCAL };
+            return Some(Violation { error, key: args.get(index) });
+        }
+        if let Err(error) = check_sort_pattern_slots(colocation, cx.db, command, args) {
+            return Some(Violation { error, key: b"" });
+        }
+        // A cluster client expects a command without keys to cover only this shard.
+        self.standalone.as_ref()?;
+        let (slot, key): (_, &[u8]) = match command.spec.name {
             // A prefix has no wildcards, so its rule covers every match.
-            "keys" => colocation.colocated_slot(cx.db, args.get(1)),
-            _ if command.spec.concerns_database() => colocation.database_slot(cx.db),
-            _ if command.spec.concerns_several_databases() => None,
-            _ => return Ok(()),
+            "keys" => (colocation.colocated_slot(cx.db, args.get(1)), args.get(1)),
+            _ if command.spec.concerns_database() => (colocation.database_slot(cx.db), b""),
+            _ if command.spec.concerns_several_databases() => (None, b""),
+            _ => return None,
         };
-        if slot.is_some() && slot == self.declared { Ok(()) } else { Err(OTHER_SHARDS) }
+        (slot.is_none() || slot != self.declared).then_some(Violation { error: OTHER_SHARDS, key })
     }
 }
