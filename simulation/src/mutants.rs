@@ -490,6 +490,14 @@ const MUTANTS: &[Mutant] = &[
         replacement: "let mut has_caught_up = ENABLED;",
     },
     Mutant {
+        description: "a node ignores the cluster's settings that it had stored before a restart",
+        arguments: "--profile outages --workload settings",
+        file: "node/commands/src/lifecycle.rs",
+        original: "cluster_settings::adopt(&mut config, &shard)",
+        replacement: "{ let mut all = ORIGINAL; \
+            if ENABLED { all.drain(..).flat_map(|it| it.1).for_each(|it| config.undo(it)); } all }",
+    },
+    Mutant {
         description: "the log is purged before it is archived",
         arguments: "--profile outages",
         file: "node/consensus/src/group/compaction.rs",

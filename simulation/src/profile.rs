@@ -490,8 +490,10 @@ impl FaultProfile {
             FaultProfile::Memory => &[Workload::Locks, Workload::Commands],
             _ => &[],
         };
-        let is_supported =
-            |workload| workload != Workload::ExactlyOnce && !unsupported.contains(&workload);
+        let is_supported = |workload| {
+            !matches!(workload, Workload::ExactlyOnce | Workload::Settings)
+                && !unsupported.contains(&workload)
+        };
         let mut workloads = Workload::pick_random(rng, count, is_supported);
         let aimed_at: &[Workload] = match self {
             FaultProfile::Clocks => &[Workload::Expiry, Workload::Leases],

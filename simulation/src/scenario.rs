@@ -25,6 +25,8 @@ const WORKLOADS_PER_RUN: usize = 3;
 const CLIENTS_PER_WORKLOAD: usize = 2;
 /// How many of the runs with one shard send their workloads through the standalone port.
 const GATEWAY_PERCENT: u64 = 40;
+/// How many of the runs with a standalone port also change settings.
+const SETTINGS_PERCENT: u64 = 30;
 const FAULTS_PER_RUN: usize = 5;
 /// The simulated time within which each step of the bootstrap and of the recovery must finish.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -145,13 +147,23 @@ impl Scenario {
         let only_workload = self
             .workload
             .or((profile == FaultProfile::Colocation).then_some(Workload::ExactlyOnce));
-        let (mut gateway_rng, is_required) =
-            (rng.fork(5), only_workload == Some(Workload::ExactlyOnce));
+        let (mut gateway_rng, is_required) = (
+            rng.fork(5),
+            matches!(only_workload, Some(Workload::ExactlyOnce | Workload::Settings)),
+        );
         if is_required || gateway_rng.percent(GATEWAY_PERCENT) {
             spec.standalone_timeout_ms = Some(*gateway_rng.choose(&[700, 10_000, 10_000]));
         }
         let schedule = faults::random_schedule(&mut rng.fork(3), (profile, spec), FAULTS_PER_RUN);
-        let random_workloads = profile.random_workloads(&mut rng.fork(4), spec, WORKLOADS_PER_RUN);
+        let mut random_workloads =
+            profile.random_workloads(&mut rng.fork(4), spec, WORKLOADS_PER_RUN);
+        // Settings are stored in the topology, which may lose its latest changes in a disaster.
+        if spec.standalone_timeout_ms.is_some()
+            && profile != FaultProfile::Disasters
+            && gateway_rng.percent(SETTINGS_PERCENT)
+        {
+            random_workloads.push(Workload::Settings);
+        }
         let workloads = only_workload.map_or(random_workloads, |only| vec![only]);
         Plan { profile, spec, workloads, schedule, rng }
     }
@@ -221,6 +233,9 @@ impl Run<'_> {
         // An ACL change waits only for a limited time for a node that lags.
         self.step_until("the members agree on the users", |run| {
             run.harness.nodes.agree_on_users()
+        })?;
+        self.step_until("the settings are in effect on all members", |run| {
+            invariants::settings_convergence::holds(&run.harness.nodes)
         })?;
         self.start_final_reads();
         self.step_until("the final reads have completed", |run| run.running_clients.get() == 0)?;

@@ -1,6 +1,7 @@
 //! The standalone and Sentinel ports of all nodes, as reported in pings.
 
 use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quoris_topology::NodeId;
@@ -25,9 +26,25 @@ impl PortPair {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayStatus {
     pub standalone: PortPair,
+    pub replica: PortPair,
     pub sentinel: PortPair,
     /// Since when its standalone port has been ready, in Unix milliseconds by its own clock.
     pub ready_since_ms: Option<u64>,
+    /// The newest Sentinel master that it knows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub master: Option<MasterTerm>,
+    /// The successor that it proposes, while that master is not ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vote: Option<NodeId>,
+}
+
+/// A choice of the Sentinel master. The greatest one prevails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MasterTerm {
+    pub epoch: u64,
+    /// Within an epoch, a node that has just restarted does not displace the master.
+    pub ready_since_ms: Reverse<Option<u64>>,
+    pub node: NodeId,
 }
 
 /// The last known status of each node that has such ports.
@@ -44,6 +61,11 @@ impl Gateways {
 
     pub fn of_peer(&self, node: NodeId) -> Option<GatewayStatus> {
         self.peers.borrow().get(&node).copied()
+    }
+
+    /// Whether some peer has a Sentinel port.
+    pub fn has_sentinel_peer(&self) -> bool {
+        self.peers.borrow().values().any(|status| status.sentinel != PortPair::default())
     }
 
     /// Returns whether the status has changed.

@@ -97,7 +97,7 @@ impl PeerMonitor {
     }
 
     /// Whether this node and the peers that answered its last ping are a quorum of its shard.
-    pub(crate) fn reaches_shard_quorum(&self) -> bool {
+    pub fn reaches_shard_quorum(&self) -> bool {
         let Some(group) = self.groups.shard_group() else { return false };
         let (voters, detector) = (group.watch().borrow().voters.clone(), self.detector());
         let nodes = voters.iter().filter_map(|voter| self.view.node_id(*voter));

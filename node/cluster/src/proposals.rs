@@ -9,7 +9,7 @@ use quoris_backoff::Backoff;
 use quoris_bus::{Peers, ProposeError};
 use quoris_consensus::{Proposal, Stamp};
 use quoris_env::Clock;
-use quoris_topology::{Change, ChangeOutcome, Topology};
+use quoris_topology::{Change, ChangeOutcome, SettingsChange, Topology};
 use quoris_types::colocation::Scope;
 use quoris_types::{GroupId, LogIndex, RaftId, ReplyCode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -43,9 +43,10 @@ impl CommitError {
     }
 }
 
-/// The versions of the users, the function libraries and the colocation rules in a topology.
+/// The versions of the users, settings, function libraries and colocation rules in a topology.
 struct RecordVersions {
     users: u64,
+    settings: u64,
     functions: u64,
     colocation: u64,
     /// The commit index of the topology group.
@@ -55,7 +56,7 @@ struct RecordVersions {
 impl RecordVersions {
     /// Encodes the versions as big-endian integers.
     fn encode(&self) -> Bytes {
-        [self.users, self.functions, self.colocation, self.index]
+        [self.users, self.settings, self.functions, self.colocation, self.index]
             .map(u64::to_be_bytes)
             .concat()
             .into()
@@ -63,7 +64,13 @@ impl RecordVersions {
 
     fn decode(mut bytes: &[u8]) -> Self {
         let mut next = || bytes.try_get_u64().unwrap_or(0);
-        RecordVersions { users: next(), functions: next(), colocation: next(), index: next() }
+        RecordVersions {
+            users: next(),
+            settings: next(),
+            functions: next(),
+            colocation: next(),
+            index: next(),
+        }
     }
 }
 
@@ -124,6 +131,38 @@ impl Proposer {
             .unwrap_or(Err(CommitError::Unavailable))
     }
 
+    /// Commits a change of the settings, retrying until `deadline`, and returns a version that
+    /// includes it.
+    ///
+    /// # Errors
+    /// Returns the topology's rejection, or whether some attempt may still be committed.
+    pub async fn commit_settings(
+        &self,
+        change: SettingsChange,
+        deadline: Instant,
+    ) -> Result<u64, ProposeError> {
+        let (change, mut backoff) = (Change::SetSettings(change), self.peers.retry_backoff());
+        let mut error = ProposeError::NotAppended { leader: None };
+        while let Some(group) = self.groups.topology_group().filter(|_| Instant::now() < deadline) {
+            let mut raft_state = group.watch();
+            let term = raft_state.borrow().term;
+            let result = tokio::select! {
+                biased;
+                result = timeout_at(deadline, self.propose_for_reply(&change)) => result.ok(),
+                // A hung leader is replaced long before the proposal times out.
+                Ok(_) = raft_state.wait_for(|state| state.term > term) => None,
+            };
+            match result {
+                Some(Ok(reply)) => return Ok(RecordVersions::decode(&reply).settings),
+                Some(Err(refusal @ ProposeError::Refused(_))) => return Err(refusal),
+                Some(Err(ProposeError::NotAppended { .. })) => {}
+                Some(Err(ProposeError::Unknown)) | None => error = ProposeError::Unknown,
+            }
+            sleep(backoff.next_delay()).await;
+        }
+        Err(error)
+    }
+
     /// Waits until the local topology satisfies `condition`, up to the quorum timeout.
     pub(crate) async fn wait_for_topology(
         &self,
@@ -181,8 +220,9 @@ impl Proposer {
         self.propose_for_reply(change).await.map(drop)
     }
 
-    /// Waits until this node has every change of users, function libraries and colocation rules that
-    /// was committed before the call. Returns false if that cannot be confirmed by `deadline`.
+    /// Waits until this node has every change of users, settings, function libraries and colocation
+    /// rules that was committed before the call. Returns false if that cannot be confirmed by
+    /// `deadline`.
     ///
     /// A request that would change nothing according to the local topology must call this before
     /// it is acknowledged, because the local topology may be stale.
@@ -193,6 +233,7 @@ impl Proposer {
             let is_current = |(): &()| {
                 let local = self.record_versions();
                 local.users >= leader.users
+                    && local.settings >= leader.settings
                     && local.functions >= leader.functions
                     && local.colocation >= leader.colocation
             };
@@ -234,6 +275,7 @@ impl Proposer {
         let committed = self.groups.topology_group().and_then(|group| group.status().committed);
         RecordVersions {
             users: topology.user_version(),
+            settings: topology.settings().version(),
             functions: topology.function_version(),
             colocation: topology.colocation().version,
             index: committed.map_or(0, |position| position.index.0),

@@ -14,10 +14,14 @@
 
 pub mod admin;
 mod background;
+mod cluster_settings;
+mod configured_settings;
 mod configured_users;
 pub mod declare;
+mod file_edits;
 pub mod handlers;
 mod lifecycle;
+mod reconfigure;
 mod saves;
 mod server;
 pub mod settings;

@@ -18,12 +18,15 @@ use quoris_interop::psync::Psync;
 use quoris_interop::upstream::{self, Upstream};
 use quoris_shard::{CommandSet, Service, Shard};
 use quoris_types::{LogIndex, RaftId};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::background::{
-    archive, cron, defrag, fencing, samples, saves, storage_faults, user_edits,
+    archive, cron, defrag, fencing, file_edits, samples, saves, storage_faults,
 };
+use crate::cluster_settings;
+use crate::configured_settings::ConfiguredSettings;
 use crate::configured_users::ConfiguredUsers;
 use crate::saves::Saves;
 use crate::server::{Defrag, Server, Storage};
@@ -76,8 +79,17 @@ impl Server {
         parts: ServerParts,
         env: &Env<T>,
     ) -> Result<(Rc<Self>, Rc<Service<Gateway>>), RenameError> {
-        let ServerParts { config, identity, shard, listeners, ports, tls, users, is_restart, stop } =
-            parts;
+        let ServerParts {
+            mut config,
+            identity,
+            shard,
+            listeners,
+            ports,
+            tls,
+            users,
+            is_restart,
+            stop,
+        } = parts;
         let (registry, handlers) = table::build();
         let configured_users = ConfiguredUsers::load(
             &users,
@@ -86,6 +98,13 @@ impl Server {
             shard.cluster().clone(),
             env.meta.clone(),
         );
+        let configured_settings = ConfiguredSettings::load(
+            &config,
+            is_restart,
+            shard.cluster().clone(),
+            env.meta.clone(),
+        );
+        let startup_changes = cluster_settings::adopt(&mut config, &shard).into();
         let config = GatewayConfig::new(config, registry, users)?;
         let (mut service, mut psync) = (None, None);
         let server = Rc::new_cyclic(|server: &Weak<Self>| {
@@ -138,6 +157,9 @@ impl Server {
                     listing: Arc::default(),
                 },
                 configured_users,
+                configured_settings,
+                startup_changes,
+                shard_settings_changed: Notify::new(),
                 listeners,
                 dial,
                 defrag: Defrag::default(),
@@ -160,7 +182,9 @@ impl Server {
         tasks.spawn_local(cron::run(Rc::clone(self)));
         tasks.spawn_local(fencing::claim_loop(Rc::clone(self)));
         tasks.spawn_local(storage_faults::run(Rc::clone(self)));
-        tasks.spawn_local(user_edits::run(Rc::clone(self)));
+        tasks.spawn_local(file_edits::replicate_users(Rc::clone(self)));
+        tasks.spawn_local(file_edits::replicate_settings(Rc::clone(self)));
+        tasks.spawn_local(cluster_settings::follow(Rc::clone(self)));
         tasks.spawn_local(defrag::run(Rc::clone(self)));
         tasks.spawn_local(upstream::run(Rc::clone(&self.upstream)));
         tasks.spawn_local(samples::run(Rc::clone(self)));

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quoris_cluster::Identity;
+use quoris_config::{Change, SetError};
 use quoris_engine::{Args, Result};
 use quoris_env::event_log::EventLog;
 use quoris_env::{Entropy, Exit, Offload, StopHandle};
@@ -16,8 +17,9 @@ use quoris_interop::upstream::Upstream;
 use quoris_resp::Writer;
 use quoris_shard::Shard;
 use quoris_storage::{Disk, Meta};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
+use crate::configured_settings::ConfiguredSettings;
 use crate::configured_users::ConfiguredUsers;
 use crate::declare::{AnyHandler, NodeCx};
 use crate::saves::Saves;
@@ -34,6 +36,11 @@ pub struct Server {
     pub(crate) entropy: Rc<dyn Entropy>,
     pub(crate) storage: Storage,
     pub(crate) configured_users: ConfiguredUsers,
+    pub(crate) configured_settings: ConfiguredSettings,
+    /// The cluster's settings that were adopted before the components started, by name.
+    pub(crate) startup_changes: Cell<Vec<(String, Result<Change, SetError>)>>,
+    /// The shard's replicated settings may have changed.
+    pub(crate) shard_settings_changed: Notify,
     pub(crate) listeners: Listeners,
     /// Opens outbound client connections, for example for `MIGRATE`.
     pub(crate) dial: Dial,

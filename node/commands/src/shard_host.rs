@@ -71,6 +71,7 @@ impl Host for Server {
             }
         }
         self.gateway.configure_requests(&config);
+        self.shard_settings_changed.notify_one();
         changed
     }
 

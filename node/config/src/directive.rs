@@ -21,6 +21,8 @@ pub struct Directive {
     pub sensitive: bool,
     /// Whether the value is specific to one node, such as its address, zone or data directory.
     pub is_node_local: bool,
+    /// Whether the value depends on a node's files or network, although nodes may share it.
+    pub depends_on_host: bool,
     /// Description for `--help` and the reference page. Ends with a period.
     pub summary: &'static str,
 }
@@ -106,6 +108,7 @@ pub(super) const fn special(name: &'static str, kind: Kind, summary: &'static st
         zero_rejection: None,
         sensitive: false,
         is_node_local: false,
+        depends_on_host: false,
         summary,
     }
 }
@@ -136,6 +139,11 @@ impl Directive {
         self
     }
 
+    pub(super) const fn host_dependent(mut self) -> Directive {
+        self.depends_on_host = true;
+        self
+    }
+
     pub(super) const fn ignored(mut self, reason: &'static str) -> Directive {
         self.effect = Effect::Ignored(reason);
         self
@@ -161,23 +169,19 @@ impl Directive {
         self
     }
 
-    /// Whether backups include the directive: it can be set at run time and is not tied to the
-    /// hosts, network or credentials of one deployment.
-    pub fn is_backed_up(&self) -> bool {
-        const DEPLOYMENT_PREFIXES: [&str; 6] = [
-            "tls-",
-            "cluster-announce-",
-            "cluster-node-timeout",
-            "cluster-require-join",
-            "min-replicas-",
-            "protected-mode",
-        ];
+    /// Whether `CONFIG SET` on the standalone port stores the directive for all nodes: it can be set
+    /// at run time and is not tied to a node's host, network or credentials.
+    pub fn is_cluster_wide(&self) -> bool {
         self.mutability == Mutability::Runtime
+            && !(self.sensitive || self.is_node_local || self.depends_on_host)
+    }
+
+    /// Whether backups include the directive. A restored cluster may have fewer replicas.
+    pub fn is_backed_up(&self) -> bool {
+        self.is_cluster_wide()
             && self.effect == Effect::Applies
-            && !self.sensitive
-            && !self.is_node_local
             && !matches!(self.kind, Kind::Text { .. } | Kind::List { .. })
-            && !DEPLOYMENT_PREFIXES.iter().any(|prefix| self.name.starts_with(prefix))
+            && !self.name.starts_with("min-replicas-")
     }
 
     /// Whether health checks compare the directive between nodes. Its value is not a secret.

@@ -50,6 +50,12 @@ getters! {
     sentinel_port -> u16 = number("sentinel-port") => |n| n as u16;
     /// 0 if it is disabled.
     sentinel_tls_port -> u16 = number("sentinel-tls-port") => |n| n as u16;
+    /// 0 if it is disabled.
+    sentinel_replica_port -> u16 = number("sentinel-replica-port") => |n| n as u16;
+    /// 0 if it is disabled.
+    sentinel_replica_tls_port -> u16 = number("sentinel-replica-tls-port") => |n| n as u16;
+    /// Pairs of a local and an announced port.
+    sentinel_announce_ports -> Vec<(u16, u16)> = text("sentinel-announce-ports") => port_mappings;
     sentinel_master_name -> &str = text("sentinel-master-name");
     sentinel_password -> Option<&str> = text("sentinel-password") => non_empty;
     /// 0 if the admin port is disabled.
@@ -209,6 +215,7 @@ impl Config {
     /// Whether any client port uses TLS.
     pub fn uses_client_tls(&self) -> bool {
         [self.tls_port(), self.standalone_tls_port(), self.sentinel_tls_port()] != [0; 3]
+            || self.sentinel_replica_tls_port() != 0
     }
 
     /// Returns the primary client port: `port`, or `tls-port` if `port` is 0.
@@ -312,4 +319,8 @@ fn milliseconds(number: i64) -> Duration {
 
 fn percentiles(args: &[String]) -> Vec<f64> {
     args.iter().filter_map(|arg| parse_double(arg.as_bytes())).collect()
+}
+
+fn port_mappings(text: &str) -> Vec<(u16, u16)> {
+    text.split_ascii_whitespace().filter_map(crate::validators::parse_port_mapping).collect()
 }

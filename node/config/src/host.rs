@@ -19,7 +19,7 @@ use super::table::index_of;
 use super::{Config, Value};
 
 /// Port directives that are incremented for each further node, unless they are 0.
-const SEQUENTIAL_PORTS: [usize; 10] = [
+const SEQUENTIAL_PORTS: [usize; 12] = [
     index_of("port"),
     index_of("cluster-port"),
     index_of("cluster-announce-port"),
@@ -30,6 +30,8 @@ const SEQUENTIAL_PORTS: [usize; 10] = [
     index_of("standalone-tls-port"),
     index_of("sentinel-port"),
     index_of("sentinel-tls-port"),
+    index_of("sentinel-replica-port"),
+    index_of("sentinel-replica-tls-port"),
 ];
 const CLIENT_PORTS: [usize; 2] = [index_of("port"), index_of("tls-port")];
 const DIR: usize = index_of("dir");
@@ -76,6 +78,8 @@ impl Config {
             ("standalone-tls-port", self.standalone_tls_port()),
             ("sentinel-port", self.sentinel_port()),
             ("sentinel-tls-port", self.sentinel_tls_port()),
+            ("sentinel-replica-port", self.sentinel_replica_port()),
+            ("sentinel-replica-tls-port", self.sentinel_replica_tls_port()),
         ];
         let ranges = ranges.into_iter().chain([("cluster-port", self.bus_port())]);
         let ranges: Vec<_> = ranges.filter(|(_, first)| *first != 0).collect();

@@ -46,6 +46,7 @@ mod users;
 mod validators;
 mod value;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 pub use buffer_limits::{BufferLimit, BufferLimits, ClientClass};
@@ -88,6 +89,8 @@ pub struct Config {
     /// For directives whose value is derived per node, the directive's index and the value in the
     /// shared file. See [`host`].
     file_values: Vec<(usize, Value)>,
+    /// The version and value of each cluster setting that [`Config::adopt`] has applied.
+    adopted: BTreeMap<String, (u64, String)>,
 }
 
 impl Default for Config {
@@ -102,6 +105,7 @@ impl Default for Config {
             renamed_commands: Vec::new(),
             node_index: 0,
             file_values: Vec::new(),
+            adopted: BTreeMap::new(),
         }
     }
 }

@@ -25,7 +25,8 @@ earlier one. An unknown directive is an error.
 
 Directives marked *runtime* can be changed with `CONFIG SET`. Those marked *restart*
 require a restart. `CONFIG REWRITE` saves the current values to the file, preserving its order and
-comments.
+comments. The standalone port [sets a directive on all nodes](../standalone-port.md#changing-settings),
+and refuses those marked *per node*.
 
 `user name rule …` adds a user, with the rules of `ACL SETUSER`: see [users](../operations/security.md#users).
 `role name rule …` adds a [role](../operations/security.md#roles), and `rename-command old new` gives a command
@@ -53,7 +54,12 @@ pub fn markdown() -> String {
         page.push_str("| Directive | Value | Default | Can be set while | Description |\n");
         page.push_str("|---|---|---|---|---|\n");
         for directive in group.directives {
-            let cells = table_cells(directive).map(|cell| cell.replace('|', "\\|"));
+            let mut cells = table_cells(directive).map(|cell| cell.replace('|', "\\|"));
+            // The password is a part of the cluster's users.
+            let is_shared = directive.is_cluster_wide() || directive.name == "requirepass";
+            if directive.mutability != Mutability::Immutable && !is_shared {
+                cells[3].push_str(", per node");
+            }
             let _ = writeln!(page, "| {} |", cells.join(" | "));
         }
     }

@@ -65,6 +65,25 @@ impl Config {
         Ok(change)
     }
 
+    /// Applies a setting of the cluster. Each version is applied once, so that a later
+    /// [`Config::set`] overrides it on this node. Returns `None` if this one has been applied.
+    pub fn adopt(
+        &mut self,
+        name: &str,
+        value: &str,
+        version: u64,
+    ) -> Option<Result<Change, SetError>> {
+        // Another cluster, or a recovered one, can have a different value with the same version.
+        let previous = self.adopted.insert(name.into(), (version, value.into()));
+        if previous.is_some_and(|it| it.0 == version && it.1 == value) {
+            return None;
+        }
+        Some(match table::lookup(name).filter(|it| it.is_cluster_wide()) {
+            Some(_) => self.set(&[(name.as_bytes(), value.as_bytes())], false),
+            None => Err(SetError::Unknown(name.into())),
+        })
+    }
+
     /// Whether `persistence` is `none`.
     pub fn is_in_memory(&self) -> bool {
         self.persistence() == crate::Persistence::None

@@ -36,6 +36,18 @@ pub(super) fn seeds(text: &str) -> Result<(), ValueError> {
     invalid.map_or(Ok(()), |seed| Err(ValueError::Seed(seed.into())))
 }
 
+/// Validates `sentinel-announce-ports`.
+pub(super) fn port_mappings(text: &str) -> Result<(), ValueError> {
+    let is_valid = text.split_ascii_whitespace().all(|it| parse_port_mapping(it).is_some());
+    is_valid.then_some(()).ok_or("each mapping must be of the form port:announced".into())
+}
+
+pub(super) fn parse_port_mapping(text: &str) -> Option<(u16, u16)> {
+    let (port, announced) = text.split_once(':')?;
+    let parse = |text: &str| text.parse().ok().filter(|port| *port != 0);
+    parse(port).zip(parse(announced))
+}
+
 pub(super) fn is_obsolete_tls(protocol: &str) -> bool {
     ["tlsv1", "tlsv1.1"].contains(&&*protocol.to_ascii_lowercase())
 }

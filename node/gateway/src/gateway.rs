@@ -15,7 +15,6 @@ use quoris_engine::{Args, CommandError, ReadParams, Result};
 use quoris_env::Clock;
 use quoris_resp::{Limits, Writer};
 use quoris_shard_api::{CommandInfo, ShardService, UnblockReason};
-use quoris_topology::NodeId;
 use tokio::time::Instant;
 
 use crate::acl::{Acl, AclParts};
@@ -60,8 +59,6 @@ pub struct Gateway {
     pub forwarder: Rc<Forwarder>,
     /// On the leader, the streams of gateways by session.
     pub(crate) inbound_streams: RefCell<BTreeMap<u64, Rc<InboundStream>>>,
-    /// The gateway that the Sentinel port reports as the master, once one has been ready.
-    pub(crate) sentinel_master: Cell<Option<NodeId>>,
     pub acl: Acl,
     pub pubsub: Rc<PubSub>,
     pub notifications: Notifications,
@@ -225,7 +222,6 @@ impl Gateway {
                 tracking: Tracking::new(config.clone(), clients.clone(), service.clone()),
                 forwarder,
                 inbound_streams: RefCell::default(),
-                sentinel_master: Cell::default(),
                 config,
                 registry,
                 service,

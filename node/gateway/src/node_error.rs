@@ -105,6 +105,9 @@ errors! {
     ACL_NOT_COMMITTED = "CLUSTERDOWN the topology group cannot commit ACL changes at the moment";
     /// An ACL change that may have been committed or may still be.
     ACL_OUTCOME_UNKNOWN = with_code!(OutcomeUnknown, "ERR it is not known whether the ACL change was committed");
+    /// A cluster-wide `CONFIG SET` while the topology group has no quorum.
+    SETTINGS_NOT_COMMITTED = "CLUSTERDOWN the topology group cannot commit settings at the moment; no node was changed";
+    SETTINGS_OUTCOME_UNKNOWN = with_code!(OutcomeUnknown, "ERR it is not known whether the settings were committed; either all nodes apply them or none does");
     /// `WAIT` and `WAITAOF` with a negative timeout.
     NEGATIVE_TIMEOUT = "ERR timeout is negative";
     /// A non-numeric timeout.

@@ -57,6 +57,10 @@ pub struct Ports {
     pub sentinel: u16,
     /// `sentinel-tls-port`.
     pub sentinel_tls: u16,
+    /// `sentinel-replica-port`.
+    pub replica: u16,
+    /// `sentinel-replica-tls-port`.
+    pub replica_tls: u16,
 }
 
 /// The kind of client that a listener serves.
@@ -77,6 +81,8 @@ impl Ports {
             standalone_tls: config.standalone_tls_port(),
             sentinel: config.sentinel_port(),
             sentinel_tls: config.sentinel_tls_port(),
+            replica: config.sentinel_replica_port(),
+            replica_tls: config.sentinel_replica_tls_port(),
         }
     }
 
@@ -86,7 +92,8 @@ impl Ports {
 
     /// Like [`Ports::main`], for the standalone port. 0 if that is disabled.
     pub fn main_standalone(self) -> u16 {
-        if self.standalone == 0 { self.standalone_tls } else { self.standalone }
+        let ports = [self.standalone, self.standalone_tls, self.replica, self.replica_tls];
+        ports.into_iter().find(|port| *port != 0).unwrap_or(0)
     }
 
     /// Returns the plain port, or the TLS port if that is disabled.

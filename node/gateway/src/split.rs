@@ -107,9 +107,7 @@ impl Split {
                 (Coverage::Cursor { first, last: first }, Merge::Last)
             }
             (Some("script"), "exists") => (shards(), Merge::All(vec![true; args.len() - 2])),
-            (Some("script"), "load" | "flush") | (None, "quoris.setting") => {
-                (shards(), Merge::Last)
-            }
+            (Some("script"), "load" | "flush") => (shards(), Merge::Last),
             (Some("script" | "function"), "kill") => (shards(), Merge::FirstSuccess),
             _ => return None,
         };

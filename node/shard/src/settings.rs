@@ -11,6 +11,7 @@
 //! | it becomes the leader | it proposes the pending values that differ; clients wait until they are applied |
 //! | `CONFIG SET` on the leader | proposes an entry; a pending value for the same directive is dropped |
 //! | `CONFIG SET` on a follower | is rejected with an error that names the leader |
+//! | the topology has a value | the pending value is dropped; the node proposes the topology's as the leader |
 //! | the cluster gets a second shard, or loses it | whether it has several becomes a pending value |
 //! | an entry changes a setting | every replica updates its configuration, so `CONFIG GET` is accurate |
 //!
@@ -126,6 +127,10 @@ impl PendingSettings {
         let mut values = self.values.borrow_mut();
         values.retain(|(name, _)| *name != Settings::MULTI_SHARD);
         values.push((Settings::MULTI_SHARD, if is_multi_shard { "yes" } else { "no" }.to_owned()));
+    }
+
+    pub(crate) fn discard(&self, name: &str) {
+        self.values.borrow_mut().retain(|(pending, _)| *pending != name);
     }
 
     fn clear(&self) {
@@ -246,7 +251,10 @@ pub(crate) fn set_incomplete(requests: &mut Vec<u8>, is_incomplete: bool) {
 
 /// Builds the entry that applies `pending` to `settings`, or returns `None` if nothing would
 /// change.
-fn build_payload(pending: &[(&'static str, String)], settings: &Settings) -> Option<Bytes> {
+pub(crate) fn build_payload(
+    pending: &[(&'static str, String)],
+    settings: &Settings,
+) -> Option<Bytes> {
     let mut args: Vec<&[u8]> = vec![b"quoris.setting"];
     for (name, value) in pending {
         let mut updated = settings.clone();

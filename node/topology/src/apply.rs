@@ -64,6 +64,9 @@ impl Topology {
                 self.set_shard_function_version(shard, version)
             }
             Change::SetUsers(change) => self.set_users(change),
+            Change::SetSettings(change) => {
+                self.settings.apply(change).map(|is_new| if is_new { Internal } else { NoChange })
+            }
             // These advance the epoch, so that a node which replays the log keeps its newer copy.
             Change::Colocate { scope, is_enabled } => {
                 self.colocate(scope, is_enabled).map(Effect::client_visible_if)

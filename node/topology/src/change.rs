@@ -17,6 +17,7 @@ use crate::migration::{InvalidTransition, MigrationSpec, Side, Step};
 use crate::node::{Address, AddressError, Node};
 use crate::plan::Plan;
 use crate::recovery::{Completion, PoisonCommand};
+use crate::settings::{SETTINGS_BYTES_MAX, SettingsChange};
 use crate::users::{USERS_BYTES_MAX, UserChange};
 
 /// One entry of the topology group's log.
@@ -72,6 +73,8 @@ pub enum Change {
     },
     /// Creates, updates or deletes ACL users.
     SetUsers(UserChange),
+    /// Sets directives on all nodes.
+    SetSettings(SettingsChange),
     /// Starts to add or remove a colocation rule, or cancels the opposite change.
     Colocate { scope: Scope, is_enabled: bool },
     /// Records that a shard has applied the current version of the colocation rules.
@@ -202,6 +205,10 @@ pub enum ChangeError {
     UserVersionConflict { version: u64 },
     #[display("the names and rules of all users exceed the limit of {USERS_BYTES_MAX} bytes")]
     UsersTooLarge,
+    #[display("the directive was changed at the same time")]
+    SettingsConflict,
+    #[display("the cluster's settings exceed the limit of {SETTINGS_BYTES_MAX} bytes")]
+    SettingsTooLarge,
     #[display("another recovery has completed generation {generation}")]
     GenerationConflict { generation: u64 },
     #[display("the colocation rule for {_0} is being changed")]

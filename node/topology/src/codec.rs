@@ -29,6 +29,7 @@ use crate::id::{ClusterId, NodeId};
 use crate::migration::{Migration, Phase};
 use crate::node::{Address, Node};
 use crate::recovery::{Fence, PoisonCommand};
+use crate::settings::ClusterSettings;
 use crate::slot_map::SlotMap;
 use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::Users;
@@ -118,6 +119,8 @@ struct TopologySnapshot {
     finished: Vec<Migration>,
     functions: Option<Functions>,
     users: Option<Users>,
+    #[serde(default, skip_serializing_if = "ClusterSettings::is_empty")]
+    settings: ClusterSettings,
     colocation: Colocation,
     fence: Fence,
     recoveries: Vec<(u64, u64)>,
@@ -154,6 +157,7 @@ impl Topology {
             finished: self.finished.clone(),
             functions: self.functions().cloned(),
             users: self.users().map(|users| Users::clone(users)),
+            settings: self.settings.clone(),
             colocation: self.colocation.clone(),
             fence: self.fence.clone(),
             recoveries: self.recoveries.clone(),
@@ -185,6 +189,7 @@ impl Topology {
             finished: snapshot.finished,
             functions: snapshot.functions.map(Arc::new),
             users: snapshot.users.map(Arc::new),
+            settings: snapshot.settings,
             colocation: snapshot.colocation,
             fence: snapshot.fence,
             recoveries: snapshot.recoveries,

@@ -53,8 +53,8 @@ pub struct NodeHealth {
     pub cross_slot: Vec<CrossSlotCount>,
     /// The values of the directives that the nodes of a cluster normally share.
     pub settings: BTreeMap<String, String>,
-    /// The edits of users in the node's configuration that the cluster lacks, with the reasons.
-    pub unapplied_user_edits: Vec<String>,
+    /// The edits of the node's configuration that the cluster lacks, with the reasons.
+    pub unapplied_edits: Vec<String>,
     /// The directories with acknowledged writes that the node has discarded.
     pub lost_writes: Vec<String>,
     /// The directories with discarded writes that are not known to have been acknowledged.

@@ -77,6 +77,7 @@ mod node;
 mod plan;
 pub mod recovery;
 mod routing;
+mod settings;
 mod slot_map;
 #[cfg(test)]
 mod tests;
@@ -102,6 +103,7 @@ pub use plan::{
 pub use quoris_types::{Epoch, Term};
 pub use quoris_types::{InvalidSlot, SLOT_COUNT, Slot, SlotRange, SlotSet};
 pub use routing::{Down, Route, Routing};
+pub use settings::{ClusterSettings, Setting, SettingsChange};
 pub use text::ByteString;
 pub use topology::{FINISHED_JOBS_MAX, Shard, Topology};
 pub use users::{REMOVED_USERS_MAX, USERS_BYTES_MAX, UserChange, UserEntry, Users, credentials};

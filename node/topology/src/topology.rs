@@ -1,5 +1,5 @@
 //! The replicated cluster state (nodes, shards, slot ownership, migration jobs, function libraries,
-//! ACL users and colocation rules) and its accessors.
+//! ACL users, settings and colocation rules) and its accessors.
 //!
 //! These invariants are checked when a snapshot is decoded, and in debug builds after a change:
 //!
@@ -26,6 +26,7 @@ use crate::migration::Migration;
 use crate::node::{Address, Node};
 use crate::plan::Plan;
 use crate::recovery::{Fence, PoisonCommand};
+use crate::settings::ClusterSettings;
 use crate::slot_map::SlotMap;
 use crate::users::Users;
 
@@ -100,6 +101,7 @@ pub struct Topology {
     pub(crate) finished: Vec<Migration>,
     pub(crate) functions: Option<Arc<Functions>>,
     pub(crate) users: Option<Arc<Users>>,
+    pub(crate) settings: ClusterSettings,
     pub(crate) colocation: Colocation,
     pub(crate) fence: Fence,
     pub(crate) recoveries: Vec<(u64, u64)>,
@@ -229,6 +231,11 @@ impl Topology {
     /// Returns the version of the function libraries; 0 for none.
     pub fn function_version(&self) -> u64 {
         self.functions().map_or(0, |functions| functions.version)
+    }
+
+    /// Returns the directives that were set for the whole cluster.
+    pub fn settings(&self) -> &ClusterSettings {
+        &self.settings
     }
 
     /// Returns the cluster's ACL users, or `None` if they were never changed.

@@ -16,6 +16,7 @@ pub(crate) mod redis_replication;
 pub mod replica_equality;
 pub(crate) mod restore;
 pub mod serializability;
+pub(crate) mod settings_convergence;
 pub(crate) mod shard_time;
 pub mod slot_ownership;
 

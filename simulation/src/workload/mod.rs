@@ -16,6 +16,7 @@ pub mod queue;
 pub mod register;
 pub mod relay;
 pub mod script;
+mod settings;
 pub mod transaction;
 
 use std::cell::Cell;
@@ -69,6 +70,8 @@ pub enum Workload {
     Leases,
     /// Pipelines of clients that stay with one gateway and never retry.
     ExactlyOnce,
+    /// `CONFIG SET` through the standalone port of any node.
+    Settings,
 }
 
 impl Workload {
@@ -102,6 +105,7 @@ impl Workload {
             Workload::Cache => cache::run(&mut context).await,
             Workload::Commands => commands::run(&mut context).await,
             Workload::Acl => acl::run(&mut context).await,
+            Workload::Settings => settings::run(&mut context).await,
             Workload::PubSub => pubsub::run(&mut context).await,
             Workload::Deletions => deletion::run(&mut context).await,
             Workload::ExactlyOnce => exactly_once::run(&mut context).await,
@@ -129,6 +133,7 @@ impl Workload {
             Workload::Scripts => script::finish(&mut context).await,
             Workload::Commands => commands::finish(&mut context).await,
             Workload::Acl => acl::finish(&mut context).await,
+            Workload::Settings => settings::finish(&mut context).await,
             Workload::PubSub => pubsub::finish(&mut context).await,
         }
         context.running.set(context.running.get() - 1);

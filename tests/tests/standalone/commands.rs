@@ -32,20 +32,6 @@ fn every_node_appears_as_a_standalone_primary() {
 }
 
 #[test]
-fn replicated_settings_can_be_changed_through_any_node() {
-    let shard = Shard::start(&[]);
-    for (node, value) in [(shard.gateway, 7), (shard.leader, 9)] {
-        let commands = format!(
-            "CONFIG SET hash-max-listpack-entries {value}; CONFIG GET hash-max-listpack-entries"
-        );
-        assert_eq!(
-            shard.connect_to(node).call(&commands),
-            format!("OK; [hash-max-listpack-entries {value}]")
-        );
-    }
-}
-
-#[test]
 fn acls_apply_to_commands_scripts_and_blocked_clients() {
     let shard = Shard::start(&[]);
     let (mut admin, mut client) = (shard.connect(), shard.connect());

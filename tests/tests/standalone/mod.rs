@@ -16,6 +16,7 @@ mod memory;
 mod outages;
 mod pipelines;
 mod sentinel;
+mod settings;
 mod shards;
 
 use std::net::SocketAddr;

@@ -85,7 +85,8 @@ fn clients_that_never_retry_survive_leader_kills() {
 fn errors_without_a_quorum_tell_whether_a_command_may_have_been_executed() {
     let shard = &mut Shard::start(&[]);
     let mut client = shard.connect();
-    assert_eq!(client.call("CONFIG SET standalone-timeout 200"), "OK");
+    let mut admin = Client::connect(shard.cluster.nodes[shard.gateway].address());
+    assert_eq!(admin.call("CONFIG SET standalone-timeout 200"), "OK");
     client.send(&format!("INCR {MUTE}; GET a"));
     shard.connect_to_leader().wait_for(&format!("GET {MUTE}"), "1");
     let other = 3 - shard.leader - shard.gateway;
@@ -96,7 +97,7 @@ fn errors_without_a_quorum_tell_whether_a_command_may_have_been_executed() {
     assert!(client.call("INCR refused").starts_with("TRYAGAIN The request was not executed"));
     assert_eq!(client.call("PING"), "PONG");
 
-    assert_eq!(client.call("CONFIG SET standalone-timeout 100000"), "OK");
+    assert_eq!(admin.call("CONFIG SET standalone-timeout 100000"), "OK");
     let mut departed = shard.connect();
     departed.send("INCR departed");
     shard.wait_for_field("quoris_forwarding_held_clients", 1);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use quoris_resp::Reply;
-use quoris_tests::client::{query, query_text, text};
+use quoris_tests::client::{info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
@@ -21,7 +21,8 @@ pub(super) fn start_sentinels(arguments: &[&str]) -> (Cluster, [SocketAddr; 3]) 
     let sentinels = [(); 3].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
     let start = |sentinel: SocketAddr| {
         let port = ["--sentinel-port", &sentinel.port().to_string()];
-        Node::start_gateway(&[&ARGUMENTS[..], &port, arguments].concat())
+        let replica = ["--sentinel-replica-port", &free_port().to_string()];
+        Node::start_gateway(&[&ARGUMENTS[..], &port, &replica, arguments].concat())
     };
     let cluster = Cluster::bootstrap(1, sentinels.map(start).into());
     wait::until("the Sentinels agree", || {
@@ -75,6 +76,21 @@ fn master_changes_only_when_it_fails_or_is_drained() {
     cluster.wait_until_healthy();
     assert_eq!(query_text(cluster.nodes[second].address(), "CLUSTER DRAIN"), "OK");
     wait_for_master(&cluster, 3 - first - second);
+
+    let third = 3 - first - second;
+    Client::connect(sentinels[second]).wait_for("SENTINEL FAILOVER mymaster", "OK");
+    wait_for_master(&cluster, first);
+    Client::connect(sentinels[first]).wait_for("SENTINEL FAILOVER mymaster", "OK");
+    wait_for_master(&cluster, third);
+
+    // After a pause, the gateway that has been ready for the longest time does not take over again.
+    cluster.nodes[third].signal("-STOP");
+    wait::until("the master has changed", || {
+        (master_of(&cluster, sentinels[second]) == first).then_some(())
+    });
+    cluster.nodes[third].signal("-CONT");
+    cluster.wait_until_healthy();
+    wait_for_master(&cluster, first);
 }
 
 #[test]
@@ -82,6 +98,11 @@ fn replies_have_the_shape_of_redis_sentinel() {
     let (_cluster, [sentinel, ..]) = start_sentinels(&[]);
     let (master, dir) =
         (Redis::start_newest(&[]), TempDir::new().expect("failed to create a directory"));
+    let _replica =
+        Redis::start_newest(&["--replicaof", "127.0.0.1", &master.address().port().to_string()]);
+    wait::until("the replica has connected", || {
+        info::<u8>(master.address(), "connected_slaves").filter(|it| *it == 1)
+    });
     let start_reference = |name: &str| {
         let (path, port, master_port) =
             (dir.path().join(name), free_port(), master.address().port());
@@ -100,15 +121,19 @@ fn replies_have_the_shape_of_redis_sentinel() {
         let parts = reply.as_slice()?;
         Some(parts.first()?.as_slice().unwrap_or(parts).iter().step_by(2).map(text).collect())
     };
-    for line in
-        ["SENTINEL MASTERS", "SENTINEL MASTER mymaster", "SENTINEL SENTINELS mymaster", "HELLO"]
-    {
+    for line in [
+        "SENTINEL MASTERS",
+        "SENTINEL MASTER mymaster",
+        "SENTINEL SENTINELS mymaster",
+        "SENTINEL REPLICAS mymaster",
+        "HELLO",
+    ] {
         let expected = wait::until("Redis Sentinel knows its peer", || fields(reference, line));
         assert_eq!(fields(sentinel, line), Some(expected), "{line}");
     }
     for line in [
         "ROLE",
-        "SENTINEL REPLICAS mymaster",
+        "SENTINEL FAILOVER other",
         "SENTINEL SLAVES other",
         "SENTINEL MASTER other",
         "SENTINEL get-master-addr-by-name other",
@@ -123,6 +148,15 @@ fn replies_have_the_shape_of_redis_sentinel() {
             [sentinel, reference].map(|it| query(it, line).expect("it replies"));
         assert_eq!(actual, expected, "{line}");
     }
+
+    let replicas = Client::connect(sentinel).call("SENTINEL REPLICAS mymaster");
+    let address = replicas.split(' ').nth(1).and_then(|name| name.parse().ok());
+    let mut replica = Client::connect(address.expect("the name is the address"));
+    for (command, role) in [("ROLE", "[slave "), ("INFO", "role:slave"), ("HELLO", "role replica")]
+    {
+        assert!(replica.call(command).contains(role), "{command}");
+    }
+    assert_eq!(replica.call("GET key"), "nil");
 }
 
 #[test]
@@ -146,6 +180,29 @@ fn sentinel_has_its_own_password_and_channels() {
     );
     assert!(client.call("GET key").starts_with("ERR unknown command"));
     assert_eq!(client.call("PING"), "PONG");
+    assert_eq!(client.call("SENTINEL REPLICAS mymaster"), "[]");
+    assert!(client.call("SENTINEL FAILOVER mymaster").starts_with("NOGOODSLAVE"));
+
+    data.call(
+        "ACL SETUSER app on >secret; ACL SETUSER open on nopass; ACL SETUSER ops on >secret +@all",
+    );
+    let mut user = Client::connect(sentinel);
+    assert_eq!(user.call("AUTH app data; AUTH open any").matches("WRONGPASS").count(), 2);
+    for (name, reply) in [("app", "OK; NOPERM"), ("ops", "OK; NOGOODSLAVE")] {
+        assert!(
+            user.call(&format!("AUTH {name} secret; SENTINEL FAILOVER mymaster"))
+                .starts_with(reply)
+        );
+    }
+    data.call("ACL DELUSER ops; CONFIG SET sentinel-password ''");
+    user.assert_closed();
+    assert!(Client::connect(sentinel).call("SENTINEL FAILOVER mymaster").starts_with("NOPERM"));
+
+    data.call(&format!(
+        "CONFIG SET sentinel-announce-ports {}:7",
+        node.standalone_address().port()
+    ));
+    client.wait_for("SENTINEL get-master-addr-by-name mymaster", "[127.0.0.1 7]");
     client.send("POST / HTTP/1.1; PING");
     client.assert_closed();
 }

@@ -8,6 +8,7 @@
 
 mod discovery;
 mod schedule;
+mod settings;
 mod users;
 
 use std::cell::RefCell;
@@ -30,6 +31,7 @@ use tokio::time::{Instant, timeout};
 use self::discovery::Discovery;
 pub(crate) use self::discovery::contact_seeds;
 use self::schedule::{Peer, PingLimits, PingSchedule, SMALL_CLUSTER_NODES};
+pub use self::settings::SettingsStatus;
 use crate::addresses::Addresses;
 use crate::copies::{CopyCheck, CopyDetector};
 use crate::digests::{DigestReport, Digests};
@@ -75,6 +77,8 @@ struct PingPayload {
     shard_versions: Vec<(NodeId, u32)>,
     /// The sender's ACL version.
     users: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    settings: Option<SettingsStatus>,
     /// The sender's latest state digest.
     verified: Option<DigestReport>,
     /// In a reply: the recipient was removed from the cluster.
@@ -238,6 +242,8 @@ pub(crate) struct GossipState {
     address_searches: RefCell<discovery::AddressSearches>,
     /// The ACL version that each peer last reported.
     peer_user_versions: RefCell<BTreeMap<NodeId, u64>>,
+    /// The last report of each node, including this one.
+    settings: RefCell<BTreeMap<NodeId, SettingsStatus>>,
 }
 
 impl Gossip {
@@ -343,6 +349,7 @@ impl Gossip {
             }
         }
         self.state.peer_user_versions.borrow_mut().retain(|node, _| topology.node(*node).is_some());
+        self.state.settings.borrow_mut().retain(|node, _| topology.node(*node).is_some());
         self.gateways.retain_peers(|node| topology.node(node).is_some());
     }
 
@@ -474,6 +481,7 @@ impl Gossip {
             engine_version: self.versions.newest_version(),
             shard_versions: self.versions.shard_versions(),
             users: self.view.topology().user_version(),
+            settings: Some(self.settings_status(self.view.local_id())).filter(|it| it.version > 0),
             verified: self.digests.own_digest(),
             removed,
             is_drained: self.drain.is_drained(),
@@ -504,6 +512,7 @@ impl Gossip {
             engine_version,
             shard_versions,
             users,
+            settings,
             verified,
             removed,
             is_drained,
@@ -525,6 +534,7 @@ impl Gossip {
         }
         self.monitor.detector_mut().set_quorum_loss(node, quorum_loss, self.monitor.now());
         self.state.peer_user_versions.borrow_mut().insert(node, users);
+        self.set_settings_status(node, settings.unwrap_or_default());
         self.migrations.merge_progress(migrations);
         self.drain.set_peer_drained(node, is_drained);
         self.gateways.set_peer(node, gateway);

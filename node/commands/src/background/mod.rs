@@ -4,7 +4,7 @@ pub(crate) mod archive;
 pub(crate) mod cron;
 pub(crate) mod defrag;
 pub(crate) mod fencing;
+pub(crate) mod file_edits;
 pub(crate) mod samples;
 pub(crate) mod saves;
 pub(crate) mod storage_faults;
-pub(crate) mod user_edits;

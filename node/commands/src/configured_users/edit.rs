@@ -1,16 +1,19 @@
 //! Decides whether an edit of one user or role in the configuration changes the cluster's entry.
 
+use std::collections::BTreeMap;
+
 use quoris_engine::acl::CommandCatalog;
 use quoris_topology::{ByteString, UserEntry, credentials};
 use serde::{Deserialize, Serialize};
 
 use super::grants::Grants;
 use super::history::History;
+use crate::file_edits::{Conflict, Edit, Verdict};
 
 /// A difference between the configuration and the node's previous one. Rules are in canonical
 /// form, and `None` means that the name is not defined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FileEdit {
+pub(crate) struct FileEdit {
     pub(super) old: Option<ByteString>,
     pub(super) new: Option<ByteString>,
     /// The definition before `new`, if its edit was not applied. A revocation since then takes
@@ -22,35 +25,18 @@ pub(super) struct FileEdit {
     pub(super) conflict: Option<Conflict>,
 }
 
-/// Why an edit has no effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Conflict {
-    ConcurrentChange,
-    Outdated,
-    UnknownHistory,
-    OpensCluster,
-    MissingRole,
-}
+impl Edit for FileEdit {
+    const META_KEY: &[u8] = b"acl/configured";
+    /// Earlier definitions, oldest first. They return if a deployment tool restores an old file.
+    type History = BTreeMap<ByteString, Vec<ByteString>>;
 
-impl Conflict {
-    pub(super) fn reason(self) -> &'static str {
-        match self {
-            Self::ConcurrentChange => "the cluster changed it while the node was down",
-            Self::Outdated => "it restores a password or rules that the cluster has revoked",
-            Self::UnknownHistory => "the cluster no longer knows what it has revoked",
-            Self::OpensCluster => "it removes the password of the whole cluster",
-            Self::MissingRole => "it leaves a user with a role that does not exist",
-        }
+    fn is_pending(&self) -> bool {
+        self.conflict.is_none() || self.intermediate.is_some()
     }
-}
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// The user record agrees with the edit, or leaves the name to the configuration.
-    InEffect,
-    /// These rules, or a deletion.
-    Propose(Option<ByteString>),
-    Reject(Conflict),
+    fn reject(&mut self, conflict: Conflict) {
+        (self.conflict, self.intermediate) = (Some(conflict), None);
+    }
 }
 
 impl FileEdit {
@@ -64,10 +50,6 @@ impl FileEdit {
             .map(|it| Grants::parse(text(it), catalog));
         let revoked: Vec<_> = old.beyond(&new).collect();
         later.beyond(&new).any(|added| revoked.iter().any(|it| it.overlaps(added)))
-    }
-
-    pub(super) fn reject(&mut self, conflict: Conflict) {
-        (self.conflict, self.intermediate) = (Some(conflict), None);
     }
 
     pub(super) fn verdict(&self, key: &ByteString, history: &History<'_>) -> Verdict {

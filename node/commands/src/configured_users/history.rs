@@ -9,8 +9,9 @@ use quoris_gateway::users::{ROLES_PREFIX, record_key};
 use quoris_topology::{ByteString, UserEntry, Users, credentials};
 
 use super::State;
-use super::edit::{Conflict, grants};
+use super::edit::grants;
 use super::grants::Grants;
+use crate::file_edits::Conflict;
 
 /// The current and earlier definitions of all names, in the cluster and in this node's files.
 pub(super) struct History<'a> {
@@ -68,7 +69,7 @@ impl History<'_> {
     fn all(&self, key: &ByteString) -> Result<BTreeSet<&ByteString>, Conflict> {
         let mut all = self.record.former_rules(key).ok_or(Conflict::UnknownHistory)?;
         all.extend(self.record.rules.get(key));
-        all.extend(self.files.former.get(key).into_iter().flatten());
+        all.extend(self.files.history.get(key).into_iter().flatten());
         all.extend(self.files.definitions.get(key).filter(|_| !self.files.edits.contains_key(key)));
         Ok(all.into_iter().collect())
     }

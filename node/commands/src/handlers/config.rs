@@ -1,29 +1,30 @@
 //! `CONFIG`: runtime configuration.
 //!
-//! [`quoris_config`] validates directives, and this module applies changes. Directives that affect
-//! command behavior are replicated state: the leader proposes them and the client receives the
-//! entry's reply. A follower rejects changes to them.
+//! [`quoris_config`] validates directives. The standalone port stores them for the whole cluster, and
+//! the cluster port changes this node. Directives that affect command behavior are replicated state:
+//! on the cluster port, the leader proposes them and the client receives the entry's reply. A follower
+//! rejects changes to them.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quoris_config::{Change, Config, ConfiguredUser, SetError};
+use quoris_config::{Change, Config, ConfiguredUser, Directive, SetError};
 use quoris_engine::acl::RuleFormat;
-use quoris_engine::options::Keyword;
 use quoris_engine::spec::{Flags, Group, Spec, block, string};
 use quoris_engine::{Args, CommandError, Result, Settings};
-use quoris_env::event_log::Event;
 use quoris_gateway::transactions::SETTING_COMMAND;
 use quoris_gateway::users::AclTable;
-use quoris_gateway::{Outcome, Ports, node_error};
+use quoris_gateway::{Outcome, Ports, host_and_port, node_error};
 use quoris_resp::Writer;
+use quoris_topology::SettingsChange;
 
 use super::acl::commit::{Edit, commit_change};
 use super::help;
+use crate::cluster_settings;
 use crate::declare::{NodeCommand, NodeCx, reply_ok};
+use crate::reconfigure::{apply_change, complete_change, reserve_clients, roll_back};
 use crate::server::Server;
-use crate::settings::{
-    bind_addresses, bus_encryption, cluster_options, compaction_limits, durability,
-};
+use crate::settings::{bind_addresses, cluster_options};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[CONFIG];
@@ -133,6 +134,7 @@ fn rewrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<O
         tracing::warn!(%error, "CONFIG REWRITE failed");
         return Err(CommandError::text(error.to_string()));
     }
+    cx.server.configured_settings.on_saved(&cx.gateway.config.borrow());
     if !cx.gateway.config.borrow().users().is_empty() {
         cx.server.configured_users.on_saved(&cx.gateway.acl.acl_table());
     }
@@ -169,8 +171,14 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
     let in_exec = cx.session.in_exec.get();
     let is_local = cx.session.endpoint.peer.ip().is_loopback();
-    let result = cx.gateway.config.borrow_mut().set(&pairs, is_local);
-    let change = result.map_err(to_command_error)?;
+    let mut updated = cx.gateway.config.borrow().clone();
+    let change = updated.set(&pairs, is_local).map_err(to_command_error)?;
+    let lookup = |name| quoris_config::table::lookup(str::from_utf8(name).ok()?);
+    let directives: Vec<_> = pairs.iter().filter_map(|(name, _)| lookup(name)).collect();
+    if directives.iter().any(|directive| concerns_cluster(cx, directive)) {
+        return set_in_cluster(cx, &args, &directives, &updated);
+    }
+    cx.gateway.config.replace(updated);
     change.notices.iter().for_each(|notice| tracing::warn!("CONFIG SET: {notice}"));
     let is_leader = cx.server.shard.group().is_leader();
     let request = setting_command(&change, &cx.gateway.config.borrow());
@@ -182,8 +190,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     let is_replicated_change = request.len() > 1 && is_leader;
     // Check the arguments, not the change: the cluster's password may differ from this node's
     // configuration.
-    let sets_password =
-        pairs.iter().any(|(name, _)| &*Keyword::new(name) == PASSWORD_DIRECTIVE.as_bytes());
+    let sets_password = directives.iter().any(|it| it.name == PASSWORD_DIRECTIVE);
     // Each of these is asynchronous and can fail, so at most one is allowed per call.
     let async_steps = [listener_directive.is_some(), is_replicated_change, sets_password]
         .into_iter()
@@ -197,7 +204,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
             node_error::CONFIG_NOT_COMBINABLE
         });
     }
-    let reload_tls = pairs.iter().any(|(name, _)| Keyword::new(name).starts_with(b"tls-"));
+    let reload_tls = directives.iter().any(|it| it.name.starts_with("tls-"));
     if let Err(error) = apply_change(cx.server, &change, reload_tls) {
         roll_back(cx.server, &change);
         return Err(to_command_error(error));
@@ -225,6 +232,67 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         return Ok(Outcome::Write(request));
     }
     reply_ok(reply)
+}
+
+/// Whether setting `directive` on this node alone would be wrong for this client.
+fn concerns_cluster(cx: &NodeCx<'_>, directive: &Directive) -> bool {
+    let (view, name) = (&cx.gateway.cluster.view, directive.name);
+    if cx.session.is_standalone() {
+        directive.is_cluster_wide() || !(view.is_single_node() || name == PASSWORD_DIRECTIVE)
+    } else {
+        // The shard's leader would restore the cluster's value.
+        cx.server.shard.has_setting(name) && view.topology().settings().get(name).is_some()
+    }
+}
+
+/// Stores the values that `directives` have in `updated` for all nodes.
+fn set_in_cluster(
+    cx: &NodeCx<'_>,
+    args: &Args<'_>,
+    directives: &[&Directive],
+    updated: &Config,
+) -> Result<Outcome> {
+    if let Some(Directive { name, .. }) = directives.iter().find(|it| !it.is_cluster_wide()) {
+        let reason = if *name == PASSWORD_DIRECTIVE {
+            "set the password in a separate call".to_owned()
+        } else {
+            let port = cx.gateway.ports.get().main();
+            format!(
+                "each node has its own value: set it separately on the cluster port ({port} on this node)"
+            )
+        };
+        return Err(to_command_error(SetError::failed(name, reason)));
+    }
+    if cx.session.in_exec.get() {
+        return Err(node_error::NOT_IN_EXEC);
+    }
+    let value_of = |it: &&Directive| Some((it.name.to_owned(), updated.format_value(it.name)?));
+    let values: BTreeMap<_, _> = directives.iter().filter_map(value_of).collect();
+    if values.contains_key("maxclients") {
+        reserve_clients(cx.server, updated.maxclients()).map_err(to_command_error)?;
+    }
+    let mut command = Vec::new();
+    quoris_resp::encode_command(&mut command, args.from(0));
+    cx.defer(async move |cx| {
+        let change = || {
+            cx.gateway.check_membership()?;
+            cx.gateway.acl.check_again(cx.session, &command)?;
+            let base_version = cx.gateway.cluster.view.topology().settings().version();
+            Ok(SettingsChange { base_version, values: values.clone() })
+        };
+        let version = cluster_settings::commit(cx.server, change).await?;
+        let lagging =
+            cluster_settings::lagging_nodes(cx.server, &values.keys().collect::<Vec<_>>(), version);
+        if lagging.is_empty() {
+            return cx.reply(|reply| reply.simple("OK"));
+        }
+        let addresses: Vec<_> =
+            lagging.iter().map(|it| host_and_port(&it.host, it.client_port(false))).collect();
+        // An error would keep an application that sends `CONFIG SET` from starting.
+        let status =
+            format!("OK stored for all nodes, but not yet confirmed by {}", addresses.join(", "));
+        cx.reply(|reply| reply.simple(&status))
+    })
 }
 
 /// Changes the default user's password cluster-wide.
@@ -257,27 +325,6 @@ fn set_password(cx: &NodeCx<'_>, args: &Args<'_>, change: Change) -> Result<Outc
         complete_change(cx.server, &change);
         cx.reply(|reply| reply.simple("OK"))
     })
-}
-
-/// Completes a change that can no longer fail: updates the components that keep a copy of their
-/// settings, and records an event for each directive.
-fn complete_change(server: &Server, change: &Change) {
-    let config = server.gateway.config.borrow().clone();
-    server.shard.group().set_stall_timeout(config.engine_stall_timeout());
-    if change.changed.iter().any(|changed| changed.directive.name.starts_with("cluster-")) {
-        let cluster = &server.gateway.cluster;
-        let mut options = cluster_options(&config, server.gateway.ports.get());
-        if !change.includes("cluster-announce-bus-port") {
-            // The bus does not follow a change of `port`.
-            options.address.bus_port = cluster.view.options().address.bus_port;
-        }
-        cluster.configure(options);
-    }
-    for directive in change.changed.iter().map(|changed| changed.directive) {
-        let value = if directive.sensitive { None } else { config.format_value(directive.name) };
-        let value = value.unwrap_or_else(|| "(redacted)".to_owned());
-        server.event_log.record(Event::config_changed(directive.name, &value));
-    }
 }
 
 /// Returns the client ports after a change. An unchanged `port` keeps its bound value, which the
@@ -330,73 +377,6 @@ fn reject_replicated_change(server: &Server, change: &Change) -> Result<(), SetE
         name,
         format!("this setting applies to the whole shard: set it on {leader}"),
     ))
-}
-
-/// Reverts a change that has already been applied.
-fn roll_back(server: &Server, change: &Change) {
-    server.gateway.config.borrow_mut().undo(change.clone());
-    if let Err(error) = apply_change(server, change, false) {
-        tracing::error!(%error, "failed to restore the configuration after a failed CONFIG SET");
-    }
-    // If the previous TLS configuration cannot be restored, the current one stays in effect.
-    let config = server.gateway.config.borrow();
-    let _ = server.gateway.tls.configure(&config);
-    apply_bus_encryption(server, &config);
-}
-
-fn apply_bus_encryption(server: &Server, config: &Config) {
-    let cluster = &server.gateway.cluster;
-    cluster
-        .peers
-        .tls()
-        .set_encryption(bus_encryption(config, cluster.view.bootstrap_config().is_bus_encrypted()));
-}
-
-/// Applies the directives that components cache instead of reading them on use. If `reload_tls` is
-/// set, the command named a TLS directive, and the certificate files are reloaded even if no value
-/// changed.
-fn apply_change(server: &Server, change: &Change, reload_tls: bool) -> Result<(), SetError> {
-    let config = server.gateway.config.borrow();
-    if change.includes("appendfsync") {
-        let result = server.shard.group().set_durability(durability(&config));
-        result.map_err(|error| SetError::failed("appendfsync", error.to_string()))?;
-    }
-    if reload_tls {
-        let configured = server.gateway.tls.configure(&config);
-        configured.map_err(|error| SetError::failed(error.directive, error.reason()))?;
-        apply_bus_encryption(server, &config);
-    }
-    if change.includes("maxclients") {
-        let requested = config.maxclients();
-        let allowed = server.gateway.instruments.process().reserve_clients(requested);
-        if allowed < requested {
-            let reason = format!(
-                "The operating system is not able to handle the specified number of clients, try with \
-                 {allowed}"
-            );
-            return Err(SetError::failed("maxclients", reason));
-        }
-    }
-    server.shard.group().set_compaction_limits(compaction_limits(&config));
-    server.psync.resize_backlog();
-    if change.includes("loglevel") {
-        server.gateway.instruments.process().set_log_level(config.loglevel());
-    }
-    if change.includes("tracking-table-max-keys") {
-        server.gateway.tracking.trim_table();
-    }
-    if change.includes("maxmemory-clients") || change.includes("maxmemory") {
-        server.gateway.clients.evict_clients();
-    }
-    if change.includes("maxmemory") || change.includes("maxmemory-policy") {
-        server.shard.memory_limit_changed();
-    }
-    server.gateway.configure_requests(&config);
-    server.gateway.stats.tracks_latency.set(config.latency_tracking());
-    server.gateway.instruments.configure(&config);
-    server.gateway.notifications.configure(&config);
-    server.gateway.forwarder.request_keyspace_events(server.gateway.notifications.events());
-    Ok(())
 }
 
 /// Builds the log command for the replicated settings in `change`. It has no arguments if there are

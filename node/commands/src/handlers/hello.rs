@@ -112,7 +112,8 @@ pub(super) fn set_name(cx: &NodeCx<'_>, name: &[u8]) {
 
 fn write_server_properties(cx: &NodeCx<'_>, reply: &mut Writer<'_>) {
     let is_standalone = cx.session.is_standalone();
-    let is_leader = cx.server.shard.is_leader() || is_standalone;
+    let is_leader = (cx.server.shard.is_leader() || is_standalone)
+        && cx.gateway.reported_master(cx.session).is_none();
     let version = match cx.session.options.protocol.get() {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,

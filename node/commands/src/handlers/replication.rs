@@ -204,7 +204,11 @@ fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     let upstream = &cx.server.upstream;
     let follows_redis_master = cx.gateway.routing.has_master();
     let is_standalone = cx.session.is_standalone();
-    if (cx.server.shard.is_leader() || is_standalone) && !follows_redis_master {
+    let reported_master = cx.gateway.reported_master(cx.session);
+    if (cx.server.shard.is_leader() || is_standalone)
+        && !follows_redis_master
+        && reported_master.is_none()
+    {
         let followers: Vec<_> = status
             .replicated
             .iter()
@@ -224,6 +228,7 @@ fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
         return Ok(Outcome::Done);
     }
     let leader = status.raft_state.leader.and_then(|leader| routes.client_address(leader, tls));
+    let leader = reported_master.or(leader);
     let state: &[u8] = match (cx.gateway.routing.master_link(), &leader) {
         (Some(MasterLink::Syncing), _) => b"sync",
         (Some(MasterLink::Up), _) | (None, Some(_)) => b"connected",

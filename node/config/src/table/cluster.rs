@@ -34,7 +34,8 @@ const DIRECTIVES: &[Directive] = &[
         "Serve no data until the node has joined a cluster. Set this on every cluster node. \
          Otherwise a node that restarts without its data directory accepts writes as a \
          standalone server until a former peer contacts it.",
-    ),
+    )
+    .host_dependent(),
     integer(
         "min-replicas-to-write",
         (0, i32::MAX as i64),
@@ -75,7 +76,8 @@ const DIRECTIVES: &[Directive] = &[
          peer is unreachable, the node contacts them, so that the cluster reconnects after all \
          IP addresses have changed. Use DNS names or other addresses that remain valid.",
     )
-    .validated_by(validators::seeds),
+    .validated_by(validators::seeds)
+    .host_dependent(),
     integer(
         "cluster-node-timeout",
         (100, 60_000),

@@ -50,6 +50,23 @@ const DIRECTIVES: &[Directive] = &[
     )
     .immutable()
     .node_local(),
+    integer(
+        "sentinel-replica-port",
+        PORT,
+        0,
+        "A second standalone port, which reports the role of a replica. Sentinel lists it for \
+         clients that ask for one. 0 disables it.",
+    )
+    .immutable()
+    .node_local(),
+    text(
+        "sentinel-announce-ports",
+        "",
+        "Ports that Sentinel reports in place of this node's standalone, replica and Sentinel ports, \
+         as `port:announced` separated by spaces. Needed if a NAT or a container maps them.",
+    )
+    .validated_by(validators::port_mappings)
+    .node_local(),
     text("sentinel-master-name", "mymaster", "The service name that Sentinel clients ask for.")
         .immutable(),
     text("sentinel-password", "", "Password of the Sentinel port; empty for none.").sensitive(),
@@ -85,7 +102,8 @@ const DIRECTIVES: &[Directive] = &[
         0,
         "Idle time in seconds after which a client is disconnected; 0 for no limit.",
     ),
-    flag("protected-mode", true, "Accept only local connections while no password is set."),
+    flag("protected-mode", true, "Accept only local connections while no password is set.")
+        .host_dependent(),
     text("requirepass", "", "Password that clients must send with `AUTH` or `HELLO`; empty for none.")
         .sensitive(),
     text(

@@ -31,14 +31,23 @@ const DIRECTIVES: &[Directive] = &[
         .immutable()
         .node_local(),
     integer(
+        "sentinel-replica-tls-port",
+        PORT,
+        0,
+        "Like `sentinel-replica-port`, for TLS connections.",
+    )
+    .immutable()
+    .node_local(),
+    integer(
         "cluster-announce-tls-port",
         PORT,
         0,
         "TLS port to advertise to clients; 0 means `tls-port`.",
     )
     .node_local(),
-    text("tls-cert-file", "", "Server certificate, followed by any intermediate certificates."),
-    text("tls-key-file", "", "Private key of the server certificate."),
+    text("tls-cert-file", "", "Server certificate, followed by any intermediate certificates.")
+        .host_dependent(),
+    text("tls-key-file", "", "Private key of the server certificate.").host_dependent(),
     text("tls-key-file-pass", "", "Passphrase of the private key.").sensitive().rejected(
         "encrypted private keys are not supported, remove the passphrase with openssl pkey",
     ),
@@ -48,51 +57,62 @@ const DIRECTIVES: &[Directive] = &[
         "yes",
         "Whether clients must present a trusted certificate (mutual TLS). With `optional`, a \
          certificate is verified only if one is presented.",
-    ),
+    )
+    .host_dependent(),
     choice(
         "tls-auth-clients-user",
         &["CN", "off"],
         "off",
         "With `CN`, a client is authenticated as the ACL user named by its certificate's \
          common name, without a password.",
-    ),
-    text("tls-ca-cert-file", "", "CA bundle used to verify client certificates."),
+    )
+    .host_dependent(),
+    text("tls-ca-cert-file", "", "CA bundle used to verify client certificates.").host_dependent(),
     text(
         "tls-ca-cert-dir",
         "",
         "Directory of CA certificates, used in addition to or instead of `tls-ca-cert-file`.",
-    ),
+    )
+    .host_dependent(),
     text(
         "tls-protocols",
         "",
         "Enabled TLS versions: `TLSv1.2`, `TLSv1.3` or both. Empty enables both. Older versions \
          are ignored with a warning.",
     )
-    .validated_by(validators::tls_protocols),
+    .validated_by(validators::tls_protocols)
+    .host_dependent(),
     text(
         "tls-ciphersuites",
         "",
         "Colon-separated TLS 1.3 cipher suites in order of preference. Empty enables all.",
     )
-    .validated_by(validators::tls_ciphersuites),
+    .validated_by(validators::tls_ciphersuites)
+    .host_dependent(),
     text("tls-ciphers", "", "TLS 1.2 cipher suites.")
-        .ignored("TLS 1.2 always uses AEAD cipher suites with forward secrecy"),
+        .ignored("TLS 1.2 always uses AEAD cipher suites with forward secrecy")
+        .host_dependent(),
     flag(
         "tls-prefer-server-ciphers",
         false,
         "Use the server's cipher suite preference instead of the client's.",
-    ),
-    flag("tls-session-caching", true, "Enable TLS session resumption for faster reconnects."),
+    )
+    .host_dependent(),
+    flag("tls-session-caching", true, "Enable TLS session resumption for faster reconnects.")
+        .host_dependent(),
     integer(
         "tls-session-cache-size",
         I32,
         20_480,
         "Maximum number of cached TLS sessions; 0 for the default.",
-    ),
+    )
+    .host_dependent(),
     integer("tls-session-cache-timeout", I32, 300, "Lifetime of a cached TLS session in seconds.")
-        .ignored("the oldest sessions are evicted when the cache is full"),
+        .ignored("the oldest sessions are evicted when the cache is full")
+        .host_dependent(),
     text("tls-dh-params-file", "", "Diffie-Hellman parameters.")
-        .ignored("key exchange always uses elliptic curves"),
+        .ignored("key exchange always uses elliptic curves")
+        .host_dependent(),
     choice(
         "tls-cluster",
         BusEncryption::KEYWORDS,
@@ -101,17 +121,21 @@ const DIRECTIVES: &[Directive] = &[
          was created with, which `cluster-cli create` enables. `no` and `yes` control \
          outgoing connections and accept both kinds, which allows a rolling change. \
          `required` also rejects plaintext connections.",
-    ),
+    )
+    .host_dependent(),
     flag(
         "tls-replication",
         false,
         "Never replicate in plaintext: use TLS on the cluster bus even with `tls-cluster no`, and \
          reject `REPLICAOF`, which does not support TLS.",
-    ),
+    )
+    .host_dependent(),
     text("tls-client-cert-file", "", "Certificate for connections to other nodes.")
-        .ignored(CLIENT_CERT_UNUSED),
+        .ignored(CLIENT_CERT_UNUSED)
+        .host_dependent(),
     text("tls-client-key-file", "", "Private key for connections to other nodes.")
-        .ignored(CLIENT_CERT_UNUSED),
+        .ignored(CLIENT_CERT_UNUSED)
+        .host_dependent(),
     text("tls-client-key-file-pass", "", "Passphrase of the client private key.")
         .sensitive()
         .ignored(CLIENT_CERT_UNUSED),

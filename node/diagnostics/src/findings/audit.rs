@@ -1,5 +1,5 @@
 //! Problems that do not affect replication and last until an operator acts: differing settings,
-//! ignored edits of users, and discarded writes.
+//! ignored edits of configuration files, and discarded writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,11 +60,12 @@ fn check_node(status: &ClusterStatus, member: &Member) -> Vec<Finding> {
              DIRECTORY` on that machine, and delete the directory.",
         )
     });
-    let edits = health.unapplied_user_edits.iter().map(|edit| {
+    let edits = health.unapplied_edits.iter().map(|edit| {
         Finding::degraded(
             format!("the configuration of {address} conflicts with the cluster for {edit}"),
             "The cluster's definition remains in force. To apply the edit, use ACL LOAD, ACL \
-             SETUSER, ACL DELUSER or CONFIG SET requirepass. To discard it, correct the \
+             SETUSER, ACL DELUSER or CONFIG SET requirepass for a user, and CONFIG SET on a \
+             standalone port for a directive. To discard it, correct the \
              configuration and restart the node.",
         )
     });

@@ -239,9 +239,10 @@ impl Acl {
 
     /// Updates connected clients after an ACL change, and closes those that may not continue.
     fn update_sessions(&self) {
-        for session in self.clients.list().into_iter().filter(|session| !session.is_sentinel()) {
+        for session in self.clients.list() {
             let name = session.auth.user_name();
             match self.get(&name) {
+                Some(_) if session.is_sentinel() => {}
                 Some(user)
                     if session
                         .auth

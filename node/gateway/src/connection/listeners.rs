@@ -103,6 +103,8 @@ async fn bind_ports<T: Transport>(
         (("tls-port", ports.tls), ListenerKind::Cluster),
         (("standalone-port", ports.standalone), ListenerKind::Standalone),
         (("standalone-tls-port", ports.standalone_tls), ListenerKind::Standalone),
+        (("sentinel-replica-port", ports.replica), ListenerKind::Standalone),
+        (("sentinel-replica-tls-port", ports.replica_tls), ListenerKind::Standalone),
         (("sentinel-port", ports.sentinel), ListenerKind::Sentinel),
         (("sentinel-tls-port", ports.sentinel_tls), ListenerKind::Sentinel),
     ];

@@ -16,7 +16,6 @@ use crate::node_error;
 use crate::outbox::PAYLOAD_BYTES_MAX;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::session::{ConnectionState, ForwardedTransaction, Part, Standalone, UnitKind};
-use crate::transactions::as_replicated_write;
 
 /// No further commands are collected beyond this size or number.
 const COLLECTED_BYTES_MAX: usize = 256 << 10;
@@ -37,7 +36,7 @@ impl Runner<'_> {
         input: &[u8],
         output: &mut Vec<u8>,
     ) -> Option<StepResult> {
-        let (args, mut setting) = (parsed.args(input), None);
+        let args = parsed.args(input);
         let kind = match entry.command.run {
             _ if entry.may_block(&args) && !entry.has_handler => {
                 let writes = entry.command.is_write();
@@ -56,19 +55,12 @@ impl Runner<'_> {
             _ if entry.multi_role == MultiRole::Watch && !self.session.is_in_multi() => {
                 UnitKind::Watch(None)
             }
-            _ if entry.multi_role == MultiRole::ConfigSet
-                && !(self.gateway.service.replica_state().is_elected
-                    && self.gateway.routing.is_single_shard()) =>
-            {
-                setting = Some(as_replicated_write(&self.gateway.config.borrow(), &args)?);
-                UnitKind::Write
-            }
             _ => match leader_command(entry) {
                 Some(kind) => kind,
                 None => return self.wait_for_own_writes(entry),
             },
         };
-        let is_pipelined = matches!(kind, UnitKind::Read | UnitKind::Write) && setting.is_none();
+        let is_pipelined = matches!(kind, UnitKind::Read | UnitKind::Write);
         if let Some(step) =
             self.wait_to_forward(is_pipelined, (kind.writes(), entry.pauses_as_write))
         {
@@ -77,10 +69,9 @@ impl Runner<'_> {
         if parsed.end - parsed.start > UNIT_BYTES_MAX {
             return Some(self.reject(entry, &node_error::TOO_LARGE_TO_FORWARD, output));
         }
-        self.collect(client, entry, kind, |out| match (&setting, parsed.encoded(input)) {
-            (Some(command), _) => encode_command(out, command.iter().map(Vec::as_slice)),
-            (None, Some((bytes, _))) => out.extend_from_slice(bytes),
-            (None, None) => encode_command(out, args.from(0)),
+        self.collect(client, entry, kind, |out| match parsed.encoded(input) {
+            Some((bytes, _)) => out.extend_from_slice(bytes),
+            None => encode_command(out, args.from(0)),
         });
         Some(if is_pipelined {
             StepResult::Next

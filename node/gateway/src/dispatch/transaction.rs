@@ -112,7 +112,9 @@ impl Runner<'_> {
         let request = Request { args, encoded, command_index, db, prepared };
         let config = self.gateway.config.borrow();
         if entry.multi_role == MultiRole::ConfigSet
-            && let Some(command) = as_replicated_write(&config, &args)
+            && !self.session.is_standalone()
+            && let Some(command) =
+                as_replicated_write(&config, self.gateway.cluster.view.topology().settings(), &args)
         {
             let mut bytes = Vec::new();
             encode_command(&mut bytes, command.iter().map(Vec::as_slice));

@@ -1,13 +1,15 @@
-//! The commands of the Sentinel port. None of them changes the cluster.
+//! The commands of the Sentinel port.
 
 use std::rc::Rc;
 
 use quoris_engine::{Args, CommandError, CommandTable, REDIS_VERSION, Result, error};
 use quoris_resp::{Limits, Parsed, Protocol, Writer, parse_i64};
+use quoris_shard_api::parse_spans;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
 use super::instances::{Instance, instances};
+use crate::acl::{Context, Reason};
 use crate::dispatch::{Progress, is_http};
 use crate::gateway::Gateway;
 use crate::node_error;
@@ -26,11 +28,16 @@ const NAME_BYTES_MAX: usize = 256;
 const HELP: [&str; 3] = [
     "SENTINEL <subcommand> [<arg> ...]. Subcommands are:",
     "MASTERS | MYID | HELP",
-    "GET-MASTER-ADDR-BY-NAME | MASTER | REPLICAS | SENTINELS | CKQUORUM <master-name>",
+    "GET-MASTER-ADDR-BY-NAME | MASTER | REPLICAS | SENTINELS | CKQUORUM | FAILOVER <master-name>",
 ];
 
 const NO_SUCH_MASTER: CommandError = CommandError::fixed("ERR No such master with that name");
 const NO_MASTER: CommandError = CommandError::fixed("NOQUORUM No standalone port is ready");
+const NO_SUCCESSOR: CommandError =
+    CommandError::fixed("NOGOODSLAVE No suitable replica to promote");
+const FAILOVER_DENIED: CommandError = CommandError::fixed(
+    "NOPERM SENTINEL FAILOVER needs sentinel-password, or a user that may run CLUSTER FAILOVER",
+);
 const TOO_MANY_SUBSCRIPTIONS: CommandError =
     CommandError::fixed("ERR too many or too long subscriptions for the Sentinel port");
 
@@ -117,18 +124,44 @@ impl Client<'_> {
         self.gateway.config.borrow().sentinel_master_name().to_owned()
     }
 
-    fn authenticate(&self, user: Option<&[u8]>, password: &[u8]) -> Result {
-        let config = self.gateway.config.borrow();
-        let is_correct = match config.sentinel_password() {
-            None if user.is_none() => return Err(node_error::NO_PASSWORD_SET),
-            None => true,
-            Some(expected) => Sha256::digest(expected).ct_eq(&Sha256::digest(password)).into(),
-        };
-        if !is_correct || user.is_some_and(|user| user != DEFAULT_USER) {
-            return Err(node_error::WRONG_PASSWORD);
+    /// The default user needs `sentinel-password`, and any other user its ACL password.
+    fn authenticate(&self, name: Option<&[u8]>, password: &[u8]) -> Result {
+        let (acl, user_name) = (&self.gateway.acl, name.unwrap_or(DEFAULT_USER));
+        let expected = self.gateway.config.borrow().sentinel_password().map(Sha256::digest);
+        if name.is_none() && expected.is_none() {
+            return Err(node_error::NO_PASSWORD_SET);
         }
+        let user = acl.get(user_name).filter(|user| {
+            if user_name == DEFAULT_USER {
+                expected.is_none_or(|it| it.ct_eq(&Sha256::digest(password)).into())
+            } else {
+                user.accepts_password(password) && !(user.is_passwordless() && expected.is_some())
+            }
+        });
+        let Some(user) = user else {
+            let attempt = (b"AUTH".to_vec(), user_name.to_vec());
+            acl.log_denial(self.session, Reason::Auth, Context::TopLevel, attempt);
+            return Err(node_error::WRONG_PASSWORD);
+        };
+        acl.set_user(self.session, user, /* is_authenticated */ true);
         self.session.auth.set_sentinel_access(true);
         Ok(())
+    }
+
+    /// A failover makes clients reconnect, so an open Sentinel port of a protected cluster denies it.
+    fn may_fail_over(&self) -> bool {
+        const COMMAND: &[u8] = b"*2\r\n$7\r\ncluster\r\n$8\r\nfailover\r\n";
+        let (gateway, name) = (self.gateway, self.session.auth.user_name());
+        if name == DEFAULT_USER && gateway.config.borrow().sentinel_password().is_some() {
+            return true;
+        }
+        let spans = parse_spans(COMMAND);
+        let args = Args::new(COMMAND, &spans);
+        let user = gateway.acl.get(&name).filter(|it| name != DEFAULT_USER || it.is_passwordless());
+        user.zip(gateway.registry.find(&args)).is_some_and(|(user, entry)| {
+            user.is_enabled
+                && user.permissions.check((entry.command_index, entry.command), &args).is_ok()
+        })
     }
 
     /// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
@@ -206,11 +239,15 @@ impl Client<'_> {
     /// Returns the master, if a gateway has ever been ready, and the other Sentinels.
     fn master_and_sentinels(&self) -> (Option<Instance>, Vec<Instance>) {
         let (gateway, local_id) = (self.gateway, self.gateway.cluster.view.local_id());
-        let master =
-            instances(gateway).into_iter().find(|it| Some(it.id) == gateway.sentinel_master.get());
         let mut sentinels = instances(gateway);
         sentinels.retain(|it| it.id != local_id && it.status.sentinel.for_client(false).is_some());
-        (master, sentinels)
+        (super::master(gateway), sentinels)
+    }
+
+    fn replicas(&self) -> Vec<Instance> {
+        let mut replicas = instances(self.gateway);
+        replicas.retain(|it| it.status.replica.for_client(false).is_some());
+        replicas
     }
 
     fn info(&self) -> String {
@@ -228,14 +265,15 @@ impl Client<'_> {
         lines.extend(master.map(|master| {
             let (host, port) = master.address(master.status.standalone, endpoint);
             let (name, status) = (self.master_name(), if master.is_ready() { "ok" } else { "sdown" });
-            let count = sentinels.len() + 1;
-            format!("master0:name={name},status={status},address={host}:{port},slaves=0,sentinels={count}")
+            let (replicas, count) = (self.replicas().len(), sentinels.len() + 1);
+            format!("master0:name={name},status={status},address={host}:{port},slaves={replicas},sentinels={count}")
         }));
         lines.join("\r\n") + "\r\n"
     }
 
     fn sentinel(&self, args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
         let ((master, sentinels), name) = (self.master_and_sentinels(), self.master_name());
+        let replicas = self.replicas();
         let (endpoint, is_known) =
             (&self.session.endpoint, args.try_get(2) == Some(name.as_bytes()));
         match (lowercase(&args[1]).as_str(), args.len(), master) {
@@ -244,7 +282,9 @@ impl Client<'_> {
             }
             ("masters", 2, master) => {
                 reply.array(usize::from(master.is_some()));
-                master.inspect(|it| it.write_as_master(&name, (sentinels.len(), endpoint), reply));
+                master.inspect(|it| {
+                    it.write_as_master(&name, replicas.len(), sentinels.len(), endpoint, reply)
+                });
             }
             ("get-master-addr-by-name", 3, Some(master)) if is_known => {
                 let (host, port) = master.address(master.status.standalone, endpoint);
@@ -254,10 +294,18 @@ impl Client<'_> {
             }
             ("get-master-addr-by-name", 3, _) => reply.null_array(),
             ("master", 3, Some(master)) if is_known => {
-                master.write_as_master(&name, (sentinels.len(), endpoint), reply);
+                master.write_as_master(&name, replicas.len(), sentinels.len(), endpoint, reply);
             }
-            // A listed replica would have to report itself as one.
-            ("replicas" | "slaves", 3, _) if is_known => reply.array(0),
+            ("replicas" | "slaves", 3, Some(master)) if is_known => {
+                reply.array(replicas.len());
+                replicas.iter().for_each(|it| it.write_as_replica(&master, endpoint, reply));
+            }
+            ("replicas" | "slaves", 3, None) if is_known => reply.array(0),
+            ("failover", 3, _) if !self.may_fail_over() => return Err(FAILOVER_DENIED),
+            ("failover", 3, _) if is_known => {
+                super::fail_over(self.gateway).ok_or(NO_SUCCESSOR)?;
+                reply.ok();
+            }
             ("sentinels", 3, _) if is_known => {
                 reply.array(sentinels.len());
                 sentinels.iter().for_each(|sentinel| sentinel.write_as_sentinel(endpoint, reply));
@@ -269,7 +317,7 @@ impl Client<'_> {
                     "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
                 ));
             }
-            ("master" | "replicas" | "slaves" | "sentinels" | "ckquorum", 3, _) => {
+            ("master" | "replicas" | "slaves" | "sentinels" | "ckquorum" | "failover", 3, _) => {
                 return Err(NO_SUCH_MASTER);
             }
             ("help", 2, _) => {

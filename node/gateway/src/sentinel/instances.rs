@@ -7,6 +7,7 @@ use quoris_topology::{EndpointType, NodeId};
 
 use crate::gateway::Gateway;
 use crate::session::Endpoint;
+use crate::socket::host_and_port;
 
 /// A node with a standalone or a Sentinel port.
 pub(super) struct Instance {
@@ -42,6 +43,10 @@ impl Instance {
         self.is_reachable && self.status.ready_since_ms.is_some()
     }
 
+    pub(super) fn may_be_master(&self) -> bool {
+        self.is_ready() && self.status.standalone != PortPair::default()
+    }
+
     /// Returns the address at which `client` reaches `ports` of this node.
     pub(super) fn address(&self, ports: PortPair, client: &Endpoint) -> (String, u16) {
         let host =
@@ -53,23 +58,50 @@ impl Instance {
     pub(super) fn write_as_master(
         &self,
         name: &str,
-        (other_sentinels, client): (usize, &Endpoint),
+        replicas: usize,
+        other_sentinels: usize,
+        client: &Endpoint,
         reply: &mut Writer<'_>,
     ) {
         let flags = if self.is_ready() { "master" } else { "s_down,master" };
-        let epoch = self.status.ready_since_ms.unwrap_or(0).to_string();
+        let epoch = self.status.master.map_or(0, |term| term.epoch).to_string();
         let fields = [
             ("info-refresh", "0"),
             ("role-reported", "master"),
             ("role-reported-time", "0"),
             ("config-epoch", &epoch),
-            ("num-slaves", "0"),
+            ("num-slaves", &replicas.to_string()),
             ("num-other-sentinels", &other_sentinels.to_string()),
             ("quorum", "1"),
             ("failover-timeout", "0"),
             ("parallel-syncs", "1"),
         ];
         self.write((name, flags), self.address(self.status.standalone, client), &fields, reply);
+    }
+
+    /// Writes an element of the reply to `SENTINEL REPLICAS`.
+    pub(super) fn write_as_replica(
+        &self,
+        master: &Self,
+        client: &Endpoint,
+        reply: &mut Writer<'_>,
+    ) {
+        let flags = if self.is_ready() { "slave" } else { "s_down,slave" };
+        let (master_host, master_port) = master.address(master.status.standalone, client);
+        let fields = [
+            ("info-refresh", "0"),
+            ("role-reported", "slave"),
+            ("role-reported-time", "0"),
+            ("master-link-down-time", "0"),
+            ("master-link-status", if self.is_ready() { "ok" } else { "err" }),
+            ("master-host", &master_host),
+            ("master-port", &master_port.to_string()),
+            ("slave-priority", "100"),
+            ("slave-repl-offset", "0"),
+            ("replica-announced", "1"),
+        ];
+        let (host, port) = self.address(self.status.replica, client);
+        self.write((&host_and_port(&host, port), flags), (host, port), &fields, reply);
     }
 
     /// Writes an element of the reply to `SENTINEL SENTINELS`.

@@ -1,11 +1,13 @@
 //! The Sentinel port, through which clients find a node whose standalone port is ready.
 //!
-//! Any ready gateway can act as the "master". Each node reports the one that has been ready for the
-//! longest time, among those that answer its pings. The nodes therefore agree without an election,
-//! and the master changes only when it fails, is drained or cannot reach a leader. A temporary
-//! disagreement is harmless.
+//! Any ready gateway can act as the "master". The nodes [choose one](election), which changes only
+//! when it fails, is drained or cannot reach a leader, or on request.
+//!
+//! Clients check that a "replica" reports that role, while every standalone port must report a
+//! master. The replicas are therefore the second standalone ports, `sentinel-replica-port`.
 
 mod commands;
+mod election;
 mod instances;
 
 use std::rc::Rc;
@@ -18,7 +20,7 @@ pub(crate) use self::commands::process_input;
 use self::instances::{Instance, instances};
 use crate::gateway::Gateway;
 use crate::pubsub::pattern_matches;
-use crate::session::{Kind, Origin};
+use crate::session::{Kind, Origin, Session};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -30,33 +32,76 @@ pub(crate) async fn monitor(gateway: Rc<Gateway>) {
     }
 }
 
-/// Reports this node's readiness to its peers, and notifies subscribers if the master has changed.
+/// Reports this node's readiness and its choice of the master to its peers.
 pub(crate) fn update(gateway: &Gateway) {
     let (cluster, ports) = (&gateway.cluster, gateway.ports.get());
     if ports.main_standalone() == 0 && !ports.has_sentinel() {
         return;
     }
+    let previous = cluster.gateways.local();
     let ready_since_ms = gateway.standalone_readiness().is_ok().then(|| {
-        let previous = cluster.gateways.local().and_then(|status| status.ready_since_ms);
-        previous.unwrap_or_else(|| gateway.clock.unix_ms())
+        previous.and_then(|it| it.ready_since_ms).unwrap_or_else(|| gateway.clock.unix_ms())
     });
-    cluster.gossip.set_gateway_status(GatewayStatus {
-        standalone: PortPair { plain: ports.standalone, tls: ports.standalone_tls },
-        sentinel: PortPair { plain: ports.sentinel, tls: ports.sentinel_tls },
+    let mappings = gateway.config.borrow().sentinel_announce_ports();
+    let announced = |port| mappings.iter().find(|it| it.0 == port).map_or(port, |it| it.1);
+    let pair = |plain, tls| PortPair { plain: announced(plain), tls: announced(tls) };
+    let mut status = GatewayStatus {
+        standalone: pair(ports.standalone, ports.standalone_tls),
+        replica: pair(ports.replica, ports.replica_tls),
+        sentinel: pair(ports.sentinel, ports.sentinel_tls),
         ready_since_ms,
-    });
-    if !ports.has_sentinel() {
-        return;
+        master: previous.and_then(|it| it.master),
+        vote: None,
+    };
+    if ports.has_sentinel() || cluster.gateways.has_sentinel_peer() {
+        let (mut instances, local) = (instances(gateway), cluster.view.local_id());
+        instances.iter_mut().filter(|it| it.id == local).for_each(|it| it.status = status);
+        (status.master, status.vote) =
+            election::decide(&instances, local, || cluster.monitor.reaches_shard_quorum());
     }
+    set_status(gateway, status);
+}
+
+/// `SENTINEL FAILOVER`. Returns `None` if no other gateway is ready.
+fn fail_over(gateway: &Gateway) -> Option<()> {
+    let master = Some(election::next_term(&instances(gateway))?);
+    set_status(gateway, GatewayStatus { master, vote: None, ..gateway.cluster.gateways.local()? });
+    Some(())
+}
+
+/// Sends `status` to the peers, and notifies subscribers if the master has changed.
+fn set_status(gateway: &Gateway, status: GatewayStatus) {
+    let previous = gateway.cluster.gateways.local().and_then(|it| it.master);
+    gateway.cluster.gossip.set_gateway_status(status);
+    let Some((old, new)) = previous.zip(status.master).filter(|(old, new)| old.node != new.node)
+    else {
+        return;
+    };
+    tracing::info!(from = %old.node, to = %new.node, "Sentinel master changed");
     let instances = instances(gateway);
-    let ready = instances.iter().filter(|instance| instance.is_ready());
-    let Some(master) = ready.min_by_key(|it| (it.status.ready_since_ms, it.id)) else { return };
-    let Some(previous) = gateway.sentinel_master.replace(Some(master.id)) else { return };
-    if previous != master.id {
-        tracing::info!(from = %previous, to = %master.id, "Sentinel master changed");
+    if let [old, Some(new)] = [old, new].map(|term| instances.iter().find(|it| it.id == term.node))
+    {
         // A removed node has no address any more.
-        let previous = instances.iter().find(|it| it.id == previous).unwrap_or(master);
-        publish_switch(gateway, previous, master);
+        publish_switch(gateway, old.unwrap_or(new), new);
+    }
+}
+
+/// Returns the master, if a gateway has ever been ready.
+fn master(gateway: &Gateway) -> Option<Instance> {
+    let term = gateway.cluster.gateways.local()?.master?;
+    let mut master = instances(gateway).into_iter().find(|it| it.id == term.node)?;
+    // The master itself may not know its term yet.
+    master.status.master = Some(term);
+    Some(master)
+}
+
+impl Gateway {
+    /// For a client of `sentinel-replica-port`, returns the host and port of the master.
+    pub fn reported_master(&self, session: &Session) -> Option<(String, u16)> {
+        let (ports, endpoint) = (self.ports.get(), &session.endpoint);
+        let port = session.standalone().map(|_| endpoint.local.port()).filter(|it| *it != 0)?;
+        let address = || master(self).map(|it| it.address(it.status.standalone, endpoint));
+        [ports.replica, ports.replica_tls].contains(&port).then(|| address().unwrap_or_default())
     }
 }
 

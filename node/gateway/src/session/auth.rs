@@ -46,7 +46,7 @@ impl Auth {
         }
     }
 
-    /// Authenticates a client of the Sentinel port, to which users do not apply, or revokes that.
+    /// Authenticates a client of the Sentinel port, which checks its own commands, or revokes that.
     pub(crate) fn set_sentinel_access(&self, is_authenticated: bool) {
         self.access.set(if is_authenticated {
             Access::Restricted

@@ -37,7 +37,7 @@ use crate::migration::{JobAccess, Migrations, SlotHolds, SlotReceiver, SlotSende
 use crate::poison::ApplyMonitor;
 use crate::proposals::InternalProposals;
 use crate::sequencer::{Sequencer, command_payload};
-use crate::settings::{PendingSettings, SettingsSync};
+use crate::settings::{PendingSettings, SettingsSync, build_payload};
 use crate::speculation::Speculator;
 use crate::stats::ShardStats;
 use crate::time::ShardClock;
@@ -276,6 +276,20 @@ impl Shard {
     /// Returns those settings, as names and values.
     pub fn pending_settings(&self) -> Vec<(&'static str, String)> {
         self.settings.pending().directives()
+    }
+
+    /// Keeps this node from proposing the value that its configuration file has for a setting.
+    pub fn discard_pending_setting(&self, name: &str) {
+        self.settings.pending().discard(name);
+    }
+
+    /// Returns whether the replicated settings have these values. If not, the leader proposes them
+    /// and waits for the outcome.
+    pub async fn ensure_settings(&self, values: &[(&'static str, String)]) -> bool {
+        let Some(payload) = build_payload(values, self.engine.metadata().settings()) else {
+            return true;
+        };
+        self.is_leader() && self.can_serve() && self.proposals.commit(payload).await
     }
 
     /// `DEBUG SET-ACTIVE-EXPIRE`.

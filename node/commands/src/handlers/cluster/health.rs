@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::{info_spec, require_cluster};
 use crate::declare::{NodeCommand, NodeCx};
+use crate::file_edits::Configured as _;
 use crate::server::Server;
 
 /// No longer than the probes, which run at the same time.
@@ -53,7 +54,11 @@ fn with_configuration(server: &Server, health: NodeHealth) -> NodeHealth {
     let names = DIRECTIVES.iter().filter(|it| it.is_compared()).map(|it| it.name);
     NodeHealth {
         settings: names.filter_map(|it| Some((it.to_owned(), config.format_value(it)?))).collect(),
-        unapplied_user_edits: server.configured_users.unapplied_edits(),
+        unapplied_edits: [
+            server.configured_users.unapplied_edits(),
+            server.configured_settings.unapplied_edits(),
+        ]
+        .concat(),
         ..health
     }
 }

@@ -24,6 +24,8 @@ pub(super) struct InfoContext<'a> {
     pub(super) is_leader: bool,
     /// The client uses the standalone port, on which the node appears as the only primary.
     pub(super) is_standalone: bool,
+    /// The master, for a client of `sentinel-replica-port`.
+    pub(super) reported_master: Option<(String, u16)>,
     /// `Some` while the node is loading its data.
     pub(super) loading: Option<LoadingStatus>,
     pub(super) snapshot: SnapshotStatus,
@@ -44,6 +46,7 @@ impl<'a> InfoContext<'a> {
             process,
             status: server.shard.status(),
             is_standalone: false,
+            reported_master: None,
             is_leader: server.shard.is_leader(),
             loading: server.shard.loading().status(&server.shard),
             snapshot: server

@@ -103,7 +103,8 @@ fn info(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
 /// Renders the sections that the arguments select, in the standard order.
 fn render_sections(cx: &NodeCx<'_>, section_names: &[&[u8]]) -> String {
     let is_standalone = cx.session.is_standalone();
-    let cx = InfoContext { is_standalone, ..InfoContext::collect(cx.server) };
+    let reported_master = cx.gateway.reported_master(cx.session);
+    let cx = InfoContext { is_standalone, reported_master, ..InfoContext::collect(cx.server) };
     let mut out = InfoWriter::default();
     for section in SECTIONS.iter().filter(|section| is_selected(section, section_names)) {
         out.begin_section(section.title);

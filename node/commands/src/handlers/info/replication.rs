@@ -89,7 +89,7 @@ fn if_replica<T>(cx: &InfoContext<'_>, value: T) -> Option<T> {
 }
 
 fn is_master(cx: &InfoContext<'_>) -> bool {
-    (cx.is_leader || cx.is_standalone) && master_link(cx).is_none()
+    (cx.is_leader || cx.is_standalone) && master_link(cx).is_none() && cx.reported_master.is_none()
 }
 
 fn master_link(cx: &InfoContext<'_>) -> Option<MasterLink> {
@@ -105,7 +105,7 @@ fn offset(cx: &InfoContext<'_>, index: LogIndex) -> Option<u64> {
 fn master_address(cx: &InfoContext<'_>) -> Option<(String, u16)> {
     let elected =
         || cx.gateway.routing.routes().client_address(cx.status.raft_state.leader?, false);
-    cx.server.upstream.master().or_else(elected)
+    cx.server.upstream.master().or_else(|| cx.reported_master.clone()).or_else(elected)
 }
 
 /// Returns the address and replicated index of each follower whose address is known.
