@@ -57,7 +57,7 @@ pub(crate) enum Verdict {
 pub(crate) trait Edit: Clone + PartialEq + Serialize + DeserializeOwned {
     /// Outside the prefixes that a node erases when it joins a cluster or is reset.
     const META_KEY: &[u8];
-    /// What the node remembers to recognize a stale file.
+    /// The state by which the node recognizes a stale file.
     type History: Clone + Default + PartialEq + Serialize + DeserializeOwned;
 
     /// Whether it may still be proposed.

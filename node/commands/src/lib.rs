@@ -9,10 +9,12 @@
 //! |---|---|
 //! | [`handlers`] | declarations and handlers, one file per command group |
 //! | [`admin`] | metrics and health for the admin port |
+//! | `all_nodes` | runs a command of the standalone port on every node |
 //! | `background` | periodic tasks |
 //! | [`settings`] | translates directives into the options of other crates |
 
 pub mod admin;
+mod all_nodes;
 mod background;
 mod cluster_settings;
 mod configured_settings;
@@ -21,6 +23,7 @@ pub mod declare;
 mod file_edits;
 pub mod handlers;
 mod lifecycle;
+mod peer_reports;
 mod reconfigure;
 mod saves;
 mod server;

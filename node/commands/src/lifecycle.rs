@@ -28,6 +28,7 @@ use crate::background::{
 use crate::cluster_settings;
 use crate::configured_settings::ConfiguredSettings;
 use crate::configured_users::ConfiguredUsers;
+use crate::peer_reports::PeerReports;
 use crate::saves::Saves;
 use crate::server::{Defrag, Server, Storage};
 use crate::table;
@@ -160,6 +161,7 @@ impl Server {
                 listeners,
                 dial,
                 defrag: Defrag::default(),
+                peer_reports: PeerReports::default(),
                 handlers,
                 stop,
             }

@@ -90,7 +90,7 @@ fn run(
     behavior: Behavior,
     pipeline: &[u8],
 ) -> (Option<String>, String) {
-    let mut harness = Harness::new(target.plain, 0);
+    let mut harness = Harness::new(&[target.plain], 0);
     let port = target.tls_port.unwrap_or(target.plain.port());
     let socket = TcpStream::connect((target.plain.ip(), port)).unwrap();
     socket.set_nodelay(true).unwrap();

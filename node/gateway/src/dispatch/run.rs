@@ -507,7 +507,9 @@ impl<'a> Runner<'a> {
         if let Err(refusal) = checked {
             return self.refuse(entry, refusal, output);
         }
-        if self.gateway.parked.is_paused(deletes_keys, entry.pauses_as_write) {
+        if self.gateway.parked.is_paused(deletes_keys, entry.pauses_as_write)
+            && !(self.session.is_standalone() && entry.command.spec.name == "unpause")
+        {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
         if self.has_joined_batch {
@@ -556,7 +558,7 @@ impl<'a> Runner<'a> {
                 let completes_after_eof = deletes_keys
                     || matches!(
                         entry.command.spec.group,
-                        Group::Server | Group::Scripting | Group::PubSub
+                        Group::Server | Group::Scripting | Group::PubSub | Group::Connection
                     );
                 StepResult::ParkAfter(ConnectionState::AsyncCommand { completes_after_eof })
             }
