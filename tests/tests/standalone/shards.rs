@@ -173,7 +173,7 @@ fn keyspace_commands_cover_all_shards() {
         client.call(&format!("FUNCTION LOAD {library}; FCALL f 1 a; FCALL f 1 b")),
         "l; a; b"
     );
-    assert_eq!(client.call("CONFIG SET list-max-listpack-size 7"), "OK");
+    client.wait_for("CONFIG SET list-max-listpack-size 7", "OK");
     for address in cluster.addresses() {
         assert!(
             Client::connect(address).call("CONFIG GET list-max-listpack-size").ends_with(" 7]")
@@ -203,7 +203,7 @@ fn reordered_pipelines_need_one_request_per_shard() {
 fn subscribers_get_messages_and_notifications_from_all_shards() {
     let cluster = start(3, 1, &[]);
     let [subscriber, client, tracker] = &mut [0, 1, 0].map(|node| connect(&cluster, node));
-    assert_eq!(subscriber.call("CONFIG SET notify-keyspace-events E$"), "OK");
+    subscriber.wait_for("CONFIG SET notify-keyspace-events E$", "OK");
     subscriber.call("SUBSCRIBE news; SSUBSCRIBE a; PSUBSCRIBE __keyevent@0__:*");
     tracker.call("HELLO 3; CLIENT TRACKING ON BCAST; MGET a b c");
     for key in ["a", "b", "c"] {

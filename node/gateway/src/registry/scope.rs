@@ -91,9 +91,7 @@ impl Scope {
             ("", "flushdb" | "flushall") => Scope::AllSlots(ShardMerge::AllSucceeded),
             ("" | "bless", "scan") => Scope::AllSlots(ShardMerge::Cursor),
             ("script", "exists") => Scope::AllShards(ShardMerge::LogicalAnd),
-            ("script", "load" | "flush") | ("", "quoris.setting") => {
-                Scope::AllShards(ShardMerge::AllSucceeded)
-            }
+            ("script", "load" | "flush") => Scope::AllShards(ShardMerge::AllSucceeded),
             ("script", "kill" | "show") | ("function", "kill") => {
                 Scope::AllShards(ShardMerge::OneSucceeded)
             }
