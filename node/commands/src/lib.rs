@@ -16,11 +16,15 @@
 pub mod admin;
 mod all_nodes;
 mod background;
+mod cluster_settings;
+mod configured_settings;
 mod configured_users;
 pub mod declare;
+mod file_edits;
 pub mod handlers;
 mod lifecycle;
 mod peer_reports;
+mod reconfigure;
 mod saves;
 mod server;
 pub mod settings;

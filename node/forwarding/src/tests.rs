@@ -48,7 +48,7 @@ impl Environment for Node {
         None
     }
 
-    fn route(&self, command: &[u8], db: u16, _: Option<WatchedSlot>) -> Route {
+    fn route(&self, _: &Forwarder, command: &[u8], db: u16, _: Option<WatchedSlot>) -> Route {
         let target = Target { shard: self.shard_of(command, db).unwrap(), needs_ownership: false };
         let split =
             Split::by_key(&words(command)[0], &Args::new(command, &parse_spans(command)), true);

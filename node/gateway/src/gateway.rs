@@ -18,7 +18,6 @@ use quoris_forwarding::gateway::Forwarder;
 use quoris_forwarding::leader;
 use quoris_resp::{Limits, Writer};
 use quoris_shard_api::{CommandInfo, ShardService, UnblockReason};
-use quoris_topology::NodeId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -69,8 +68,6 @@ pub struct Gateway {
     pub cross_slot: CrossSlotStats,
     /// On the leader, the streams of gateways by session.
     pub(crate) inbound_streams: RefCell<BTreeMap<u64, Rc<RefCell<leader::Stream>>>>,
-    /// The gateway that the Sentinel port reports as the master, once one has been ready.
-    pub(crate) sentinel_master: Cell<Option<NodeId>>,
     pub acl: Acl,
     pub pubsub: Rc<PubSub>,
     pub notifications: Notifications,
@@ -232,7 +229,6 @@ impl Gateway {
                 leader_changed: Notify::new(),
                 cross_slot: CrossSlotStats::default(),
                 inbound_streams: RefCell::default(),
-                sentinel_master: Cell::default(),
                 config,
                 registry,
                 service,

@@ -18,6 +18,7 @@ mod outages;
 mod pipelines;
 mod scope;
 mod sentinel;
+mod settings;
 mod shards;
 
 use std::net::SocketAddr;

@@ -315,6 +315,10 @@ impl Forwarder {
         self.streams.iter().any(|it| it.link == Link::Local && it.sender.bytes() > 0)
     }
 
+    pub fn is_connected(&self, shard: ShardId) -> bool {
+        self.streams.iter().any(|it| it.is_confirmed && it.shard == shard)
+    }
+
     /// The number of shards whose leader has confirmed a stream.
     pub fn stream_count(&self) -> usize {
         self.streams.iter().filter(|it| it.is_confirmed).count()

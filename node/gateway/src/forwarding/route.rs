@@ -3,12 +3,14 @@
 use std::ops::Deref;
 
 use bytes::Bytes;
+use quoris_engine::commands::check_sort_pattern_slots;
 use quoris_engine::{Args, CommandError, Slot};
-use quoris_forwarding::gateway::{Environment, Route, Split, Target, WatchedSlot};
+use quoris_forwarding::gateway::{Environment, Forwarder, Route, Split, Target, WatchedSlot};
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::tracking::Mode as WireMode;
 use quoris_resp::{parse_i64, split_reply};
 use quoris_shard_api::{Client as _, parse_spans};
+use quoris_topology::format::Liveness;
 use quoris_topology::{ShardId, Topology};
 use quoris_types::colocation::Colocation;
 use tokio::time::Instant;
@@ -45,9 +47,22 @@ impl Environment for ClientView<'_> {
         self.gateway.check_membership().err()
     }
 
-    fn route(&self, commands: &[u8], db: u16, watched: Option<WatchedSlot>) -> Route {
+    fn route(
+        &self,
+        forwarder: &Forwarder,
+        commands: &[u8],
+        db: u16,
+        watched: Option<WatchedSlot>,
+    ) -> Route {
         let (gateway, topology) = (self.gateway, self.topology());
         let mut extent = Extent::of(gateway, commands, db, topology.colocation());
+        // The scripts of a colocated database run on one shard, and must not depend on the others.
+        if extent.last.is_some_and(prepares_script)
+            && topology.colocation().database_slot(db).is_some()
+            && !reaches_all_shards(gateway, forwarder, &topology)
+        {
+            extent.keys.add(db, b"");
+        }
         if let Some(split) = extent.split(gateway, commands) {
             return Route::Split(Box::new(split));
         }
@@ -153,6 +168,17 @@ impl Gateway {
     }
 }
 
+fn prepares_script(entry: &CommandEntry) -> bool {
+    entry.container == Some("script") && matches!(entry.command.spec.name, "load" | "exists")
+}
+
+/// A ping to a hung leader fails seconds before its stream does.
+fn reaches_all_shards(gateway: &Gateway, forwarder: &Forwarder, topology: &Topology) -> bool {
+    let is_alive = |node| gateway.cluster.monitor.health_of(node).liveness == Liveness::Alive;
+    let mut shards = topology.shards().iter();
+    shards.all(|it| forwarder.is_connected(it.id) && it.leader.is_none_or(is_alive))
+}
+
 /// The data that a command or transaction concerns.
 struct Extent<'a> {
     keys: KeySet<'a>,
@@ -208,6 +234,10 @@ impl<'a> Extent<'a> {
             }
             if !has_keys {
                 extent.add_keyless(entry, db, colocation);
+            } else if check_sort_pattern_slots(colocation, db, entry.command, &args).is_err() {
+                // The pattern can name any key of the database.
+                extent.keys.add(db, b"");
+                extent.has_all_slots = true;
             }
         }
         extent

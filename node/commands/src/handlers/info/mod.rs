@@ -142,7 +142,8 @@ fn render_cluster(cx: &NodeCx<'_>, sections: &[&Section]) -> String {
 
 fn render_node(cx: &NodeCx<'_>, sections: impl IntoIterator<Item = &'static Section>) -> String {
     let is_standalone = cx.session.is_standalone();
-    let cx = InfoContext { is_standalone, ..InfoContext::collect(cx.server) };
+    let reported_master = cx.gateway.reported_master(cx.session);
+    let cx = InfoContext { is_standalone, reported_master, ..InfoContext::collect(cx.server) };
     let mut out = InfoWriter::default();
     for section in sections {
         out.begin_section(section.title);

@@ -23,8 +23,8 @@ use crate::gateway::{Forwarder, HELD_BYTES_MAX, Stream};
 /// No further units are sent ahead of an earlier one while this many bytes of replies wait for it.
 const STORED_BYTES_MAX: usize = 1 << 20;
 
-/// What a [`Client`] needs to know about its node and its connection. No method may use the client
-/// or the [`Forwarder`].
+/// What a [`Client`] needs to know about its node and its connection. The client and the
+/// [`Forwarder`] are borrowed during these calls.
 pub trait Environment {
     fn now(&self) -> Instant;
     fn topology(&self) -> impl Deref<Target = Topology>;
@@ -32,7 +32,13 @@ pub trait Environment {
     /// Why this node serves no clients, if it does not.
     fn membership_error(&self) -> Option<CommandError>;
     /// Routes a unit among several shards. Its keys must be in the slot that is `watched`.
-    fn route(&self, commands: &[u8], db: u16, watched: Option<WatchedSlot>) -> Route;
+    fn route(
+        &self,
+        forwarder: &Forwarder,
+        commands: &[u8],
+        db: u16,
+        watched: Option<WatchedSlot>,
+    ) -> Route;
     /// The shard of a unit that has keys of one slot, and concerns no other data.
     fn shard_of(&self, commands: &[u8], db: u16) -> Option<ShardId>;
     /// Whether a unit may be sent ahead of those for other shards.
@@ -86,7 +92,7 @@ impl Client {
             unit.is_sent = index == 0 || !is_routed && unit.needs_leader();
         }
         if is_routed {
-            let Some(routed) = self.route_first(env)? else {
+            let Some(routed) = self.route_first(forwarder, env)? else {
                 return self.send_parts(forwarder, env);
             };
             target = routed;
@@ -107,7 +113,11 @@ impl Client {
     }
 
     /// Returns the target of the first unit, or `None` if that is split.
-    fn route_first(&mut self, env: &impl Environment) -> Result<Option<Target>, Effect> {
+    fn route_first(
+        &mut self,
+        forwarder: &Forwarder,
+        env: &impl Environment,
+    ) -> Result<Option<Target>, Effect> {
         if self.pipeline.split.is_some() {
             return Ok(None);
         }
@@ -116,7 +126,8 @@ impl Client {
         let is_current =
             |it: &WatchedSlot| it.colocation_version == env.topology().colocation().version;
         let watched = watch.and_then(|watch| watch.slot).filter(is_current);
-        let route = env.route(&self.pipeline.commands[unit.range.clone()], unit.db, watched);
+        let route =
+            env.route(forwarder, &self.pipeline.commands[unit.range.clone()], unit.db, watched);
         match (route, &mut unit.kind) {
             (Route::Refused(error), _) => Err(Effect::Error(error)),
             (Route::Split(split), _) => {
