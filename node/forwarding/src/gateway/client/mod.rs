@@ -83,7 +83,7 @@ struct RemoteProxy {
     has_settings: bool,
 }
 
-/// The state that starts anew with each pipeline.
+/// The state that is reset for each pipeline.
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Pipeline {
