@@ -95,6 +95,27 @@ const MUTANTS: &[Mutant] = &[
         replacement: "ORIGINAL && !ENABLED",
     },
     Mutant {
+        description: "a new pubsub stream does not replay unacknowledged messages",
+        arguments: "--profile outages --workload pub-sub",
+        file: "node/gateway/src/pubsub/peer.rs",
+        original: "self.generation += 1;",
+        replacement: "ORIGINAL while ENABLED && self.queue.pop().is_some() {}",
+    },
+    Mutant {
+        description: "a pubsub message is answered before other gateways have delivered it",
+        arguments: "--profile outages --workload pub-sub",
+        file: "node/gateway/src/pubsub/mod.rs",
+        original: "self.holds.hold(session, &peer.acks, number)",
+        replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
+        description: "a pubsub subscriber stays connected although a peer has filtered out its message",
+        arguments: "--profile outages --workload pub-sub",
+        file: "node/gateway/src/pubsub/relay.rs",
+        original: "!batch.filtered.is_empty()",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
         description: "a broken pubsub connection is never probed",
         arguments: "--profile outages --workload pub-sub",
         file: "node/bus/src/client/peers.rs",
@@ -479,7 +500,7 @@ const MUTANTS: &[Mutant] = &[
         original: "let kind = if sharded { Kind::Shard } else { Kind::Channel };",
         replacement: r#"ORIGINAL
             if ENABLED && let Some(script) = &*self.script.borrow() {
-                script.gateway.pubsub.publish(kind, channel, b"rolled-back 0", None);
+                script.gateway.pubsub.publish_logged(kind, (channel, b"rolled-back 0"), true);
             }"#,
     },
     Mutant {

@@ -4,6 +4,7 @@ See tests/standalone/frameworks.rs for the protocol. Celery and RQ run their own
 process, which imports this file. SeaweedFS is a file server that stores its metadata with go-redis.
 """
 
+import asyncio
 import atexit
 import os
 import socket
@@ -95,6 +96,26 @@ def start_django():
     return run
 
 
+def start_channels():
+    from channels_redis.pubsub import RedisPubSubChannelLayer
+    from django.conf import settings
+
+    settings.configure()
+    layer = RedisPubSubChannelLayer(hosts=[URL])
+
+    async def join_room(number):
+        room, message = f"room{number}", {"type": "joined", "number": number}
+        # The layer does not wait for the confirmations of its two subscriptions.
+        await layer.group_add(room, channel := await layer.new_channel())
+        job(number)
+        await layer.group_send(room, message)
+        assert await asyncio.wait_for(layer.receive(channel), int(JOB_TIMEOUT)) == message
+        await layer.group_discard(room, channel)
+
+    loop = asyncio.new_event_loop()
+    return lambda number: loop.run_until_complete(join_room(number))
+
+
 def start_seaweedfs():
     store, address = ("REDIS2_SENTINEL", "ADDRESSES") if MODE == "sentinel" else ("REDIS2", "ADDRESS")
     os.environ["WEED_LEVELDB2_ENABLED"] = "false"
@@ -127,6 +148,7 @@ def start_seaweedfs():
 def main():
     starters = {
         "celery": start_celery,
+        "channels": start_channels,
         "django": start_django,
         "rq": start_rq,
         "seaweedfs": start_seaweedfs,

@@ -34,6 +34,8 @@ struct Peer {
     outbound_since_ms: Option<u64>,
     /// The groups that the peer reports leading without a quorum.
     quorum_loss: QuorumLoss,
+    /// When another node last reported that it reaches the peer, which this node did not.
+    reached_indirectly_at: Option<Instant>,
 }
 
 /// Liveness of each peer, and ping and pong counters.
@@ -132,6 +134,15 @@ impl FailureDetector {
         peers.map(|(node, _)| *node).collect()
     }
 
+    /// Records another node's report that it reaches `node`.
+    pub fn on_reached_indirectly(&mut self, node: NodeId, now: Timestamp) {
+        self.peer_entry(node, now).reached_indirectly_at = Some(now.at);
+    }
+
+    pub fn reached_indirectly_at(&self, node: NodeId) -> Option<Instant> {
+        self.by_id.get(&node)?.reached_indirectly_at
+    }
+
     /// Whether a ping or pong has ever arrived from the node.
     pub fn was_ever_seen(&self, node: NodeId) -> bool {
         self.by_id.get(&node).is_some_and(|peer| peer.pong_received_ms > 0)
@@ -184,6 +195,7 @@ impl FailureDetector {
             inbound_since_ms: None,
             outbound_since_ms: None,
             quorum_loss: QuorumLoss::default(),
+            reached_indirectly_at: None,
         })
     }
 }

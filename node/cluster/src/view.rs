@@ -1,7 +1,7 @@
 //! This node's identity, its cluster configuration and its copy of the topology.
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use quoris_topology::{Change, NodeId, SLOT_COUNT, ShardId, Topology};
@@ -161,12 +161,9 @@ impl ClusterView {
         self.node_id(member).map_or_else(|| format!("{member:016x}"), |id| id.to_string())
     }
 
-    /// Maps each peer to whether it is in this node's shard.
-    pub fn pubsub_peers(&self) -> BTreeMap<RaftId, bool> {
-        let (topology, me) = (self.topology(), self.bootstrap_config.node_id());
-        let own_shard = topology.node(me).map(|node| node.shard);
-        let others = topology.nodes().filter(|node| node.id != me);
-        others.map(|node| (node.id.raft_id(), Some(node.shard) == own_shard)).collect()
+    /// The other nodes of the cluster.
+    pub fn pubsub_peers(&self) -> BTreeSet<RaftId> {
+        self.peer_ids().iter().map(NodeId::raft_id).collect()
     }
 
     /// The topology with no slots assigned, as a Redis node reports it before it joins a cluster.

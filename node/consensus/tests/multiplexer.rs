@@ -137,7 +137,8 @@ struct EchoStream {
 impl EchoStream {
     fn send(&self, bytes: usize) {
         let message = Publication { payload: Bytes::from(vec![0; bytes]), ..Default::default() };
-        let batch = PublishBatch { publications: vec![message], acked_interest: 7, hello: None };
+        let batch =
+            PublishBatch { publications: vec![message], acked_interest: 7, ..Default::default() };
         // Fails once the stream has been reset.
         let _ = self.batches.unbounded_send(batch);
     }

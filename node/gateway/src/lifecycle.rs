@@ -23,7 +23,6 @@ impl Gateway {
     pub fn start_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(flush::run(Rc::clone(self)));
         tasks.spawn_local(pubsub::run(Rc::clone(&self.pubsub)));
-        tasks.spawn_local(Rc::clone(&self.pubsub.hub).announce_subscriber_counts());
         tasks.spawn_local(Rc::clone(&self.clients).enforce_authentication_timeout());
         tasks.spawn_local(Rc::clone(&self.tasks).spawn_queued());
         tasks.spawn_local(proxy::expire_sessions(Rc::clone(self)));

@@ -10,6 +10,7 @@ pub mod linearizability;
 pub mod list_append;
 pub mod list_moves;
 pub(crate) mod liveness;
+pub(crate) mod message_delivery;
 pub mod mutual_exclusion;
 pub mod queues;
 pub(crate) mod redis_replication;

@@ -1,35 +1,44 @@
-//! Pub/sub workload: each client publishes numbered messages on any node and subscribes on any
-//! other.
+//! Pub/sub workload: each client publishes numbered messages through all nodes, and has a subscriber
+//! on each.
 //!
-//! Messages can be lost under faults. A subscriber must not get one twice, or out of order with the
-//! others of the same connection. After recovery, every member must receive messages from the others.
+//! The subscribers check the [delivery](crate::invariants::message_delivery). After recovery, every
+//! member must receive messages from the others.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use futures::future::join_all;
 use quoris_client::Connection;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use turmoil::net::TcpStream;
 
 use super::Context;
-use crate::client::connect;
+use crate::client::{connect, connect_to_gateway};
+use crate::invariants::message_delivery::{Sent, Subscription};
+use crate::nodes::PORT;
 
 pub const CHANNEL: &str = "channel";
 /// The message of a script that is rolled back, which no subscriber may receive.
 pub const ROLLED_BACK: &str = "rolled-back 0";
-/// A subscriber moves to another node after this long without a message.
+/// Longer than the reply to `PUBLISH` waits for other nodes.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Runs a publisher and a subscriber until `context.stop` is set.
+/// Runs a publisher and its subscribers until `context.stop` is set.
 pub async fn run(context: &mut Context) {
-    let mut subscriber = context.fork(1);
-    tokio::join!(publish(context), receive(&mut subscriber));
+    let (nodes, sent) = (0..context.machines.len(), &RefCell::default());
+    let subscribers = join_all(nodes.map(|node| subscribe(context.fork(node as u64), node, sent)));
+    tokio::join!(publish(context, sent), subscribers);
+}
+
+fn own_channel(context: &Context) -> String {
+    format!("{CHANNEL}:{}", context.client)
 }
 
 /// Publishes until a subscriber on each member has received a message from another member.
 pub async fn finish(context: &mut Context) {
-    let (addresses, channel) = (context.nodes.all(), format!("{CHANNEL}:{}", context.client));
+    let (addresses, channel) = (context.nodes.all(), own_channel(context));
     for address in &addresses {
         let choice = context.rng.next_u64() as usize;
         let delivery = async || {
@@ -57,42 +66,82 @@ pub async fn finish(context: &mut Context) {
     }
 }
 
-async fn publish(context: &mut Context) {
-    let mut client = context.connect();
-    let (mut session, mut sequence) = (0, 0);
-    while !context.stop.get() {
-        sequence += 1;
-        if !client.is_connected() {
-            session += 1;
-        }
-        let message = format!("{}/{session} {sequence}", context.client);
-        client.pipeline(&[vec!["PUBLISH", CHANNEL, &message]]).await;
-        context.think().await;
-    }
+/// Connects to the node if it is a member.
+async fn connect_to(context: &Context, node: usize) -> Option<Connection<TcpStream>> {
+    let address = format!("{}:{PORT}", context.machines[node].ip);
+    context.nodes.contains(&address).then_some(())?;
+    if context.uses_gateway { connect_to_gateway(&address).await } else { connect(&address).await }
+        .ok()
 }
 
-async fn receive(context: &mut Context) {
+async fn publish(context: &mut Context, sent: &RefCell<Vec<Sent>>) {
+    let (channel, mut connections) = (own_channel(context), BTreeMap::new());
     while !context.stop.get() {
-        let address = context.rng.choose(&context.nodes.all()).clone();
-        let Ok(Ok(mut subscriber)) = timeout(IDLE_TIMEOUT, subscribe(&address)).await else {
-            sleep(IDLE_TIMEOUT).await;
-            continue;
+        let node = context.rng.below(context.machines.len() as u64) as usize;
+        let machine = &context.machines[node];
+        let unawaited = || {
+            let messages = machine.running_server()?.gateway.pubsub.unawaited_messages();
+            Some((machine.start_count.get(), messages))
         };
-        let mut last_by_session = BTreeMap::new();
-        while let Ok(Ok(push)) = timeout(IDLE_TIMEOUT, subscriber.receive()).await {
-            let message = push.as_slice().and_then(|parts| parts.get(2)?.as_str());
-            assert_ne!(message, Some(ROLLED_BACK), "a script's message was never committed");
-            let message = message.and_then(|text| text.split_once(' '));
-            let (session, sequence) = message.expect("a message has a session and a number");
-            let sequence: u64 = sequence.parse().expect("a message has a number");
-            let last = last_by_session.insert(session.to_owned(), sequence);
-            assert!(last < Some(sequence), "message {sequence} of {session} followed {last:?}");
+        let attempt = async {
+            let before = unawaited()?;
+            let mut connection = match connections.remove(&node) {
+                Some(connection) => connection,
+                None => connect_to(context, node).await?,
+            };
+            let message =
+                Sent { node, start_count: before.0, is_answered: false, is_ordered: false };
+            let number = sent.borrow().len();
+            sent.borrow_mut().push(message);
+            connection
+                .query(&["PUBLISH", &channel, &number.to_string()])
+                .await
+                .ok()?
+                .as_integer()?;
+            let is_ordered = context.uses_gateway && unawaited() == Some(before);
+            sent.borrow_mut()[number] = Sent { is_answered: true, is_ordered, ..message };
+            connections.insert(node, connection);
+            Some(())
+        };
+        let _ = timeout(IDLE_TIMEOUT, attempt).await;
+        // Only a message that follows at once is likely to overtake another.
+        if context.rng.percent(80) {
+            context.think().await;
         }
     }
 }
 
-async fn subscribe(address: &str) -> io::Result<Connection<TcpStream>> {
-    let mut connection = connect(address).await?;
-    connection.query(&["SUBSCRIBE", CHANNEL]).await?;
-    Ok(connection)
+/// Some subscriptions begin during a fault, and some outlast one.
+async fn subscribe(mut context: Context, node: usize, sent: &RefCell<Vec<Sent>>) {
+    while !context.stop.get() {
+        let deadline = Instant::now() + context.rng.millis(300, 12_000);
+        let end = async {
+            while !context.stop.get() && Instant::now() < deadline {
+                sleep(IDLE_TIMEOUT).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = receive(&context, node, sent) => {}
+            () = end => {}
+        }
+        sleep(context.rng.millis(50, 1000)).await;
+    }
+}
+
+/// Checks the messages of one connection until it fails.
+async fn receive(context: &Context, node: usize, sent: &RefCell<Vec<Sent>>) -> Option<()> {
+    let mut connection = timeout(IDLE_TIMEOUT, connect_to(context, node)).await.ok()??;
+    connection.query(&["SUBSCRIBE", &own_channel(context), CHANNEL]).await.ok()?.as_slice()?;
+    let mut subscription = Subscription::new(sent.borrow().len());
+    connection.receive().await.ok()?;
+    loop {
+        let push = connection.receive().await.ok()?;
+        let message = push.as_slice().and_then(|parts| parts.get(2)?.as_str());
+        assert_ne!(message, Some(ROLLED_BACK), "a script's message was never committed");
+        let number: usize = message.and_then(|it| it.parse().ok()).expect("a message is a number");
+        let sent = sent.borrow();
+        let start_count = context.machines[sent[number].node].start_count.get();
+        assert_eq!(subscription.receive(number, &sent, start_count), Ok(()), "on node{node}");
+    }
 }

@@ -57,7 +57,6 @@ fn assert_messages_reach_every_node(hosts: &[SocketAddr]) {
     let subscribers: Vec<_> = hosts.iter().flat_map(nodes_of).map(subscribe).collect();
     let readers = subscribers.into_iter().map(|mut it| std::thread::spawn(move || it.reply()));
     let readers: Vec<_> = readers.collect();
-    // A stream that has yet to be reopened after the crash loses its messages.
     wait::until("every subscriber has a message", || {
         query(hosts[0], "PUBLISH news hello").expect("the server replies");
         readers.iter().all(JoinHandle::is_finished).then_some(())

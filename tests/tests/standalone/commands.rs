@@ -169,12 +169,13 @@ fn subscription_takes_effect_before_a_stalled_node_has_acknowledged_it() {
     let shard = Shard::start(&[]);
     let (mut subscriber, mut publisher) = (shard.connect(), shard.connect());
     shard.cluster.nodes[3 - shard.leader - shard.gateway].signal("-STOP");
-    subscriber.send("SUBSCRIBE result");
-    wait::until("the command has run", || {
-        publisher.call("CLIENT LIST").contains("cmd=subscribe").then_some(())
-    });
+    subscriber.send("SUBSCRIBE first; SUBSCRIBE result");
+    publisher.wait_for("PUBSUB NUMSUB first", "[first 1]");
     assert_eq!(publisher.call("PUBLISH result done"), "1");
-    assert_eq!(subscriber.read(2), "[subscribe result 1]; [message result done]");
+    assert_eq!(
+        subscriber.read(3),
+        "[subscribe first 1]; [subscribe result 2]; [message result done]"
+    );
 }
 
 #[test]

@@ -20,7 +20,8 @@ use super::colocation::{colocate, migrate_to_next_shard, slot_of};
 use super::sentinel::{master_of, start_sentinels};
 use super::{ARGUMENTS, Client, shards};
 
-const FRAMEWORKS: [&str; 6] = ["bullmq", "celery", "django", "rq", "seaweedfs", "sidekiq"];
+const FRAMEWORKS: [&str; 7] =
+    ["bullmq", "celery", "channels", "django", "rq", "seaweedfs", "sidekiq"];
 
 struct Programs {
     running: Vec<(&'static str, Program)>,
@@ -166,7 +167,9 @@ fn frameworks_continue_behind_haproxy_after_each_gateway_fails() {
     wait::until("HAProxy listens", || std::net::TcpStream::connect(address).ok());
     assert_eq!(Client::connect(address).call("PING"), "PONG");
 
-    let mut programs = Programs::start(&FRAMEWORKS, ("plain", port), 5);
+    // Channels needs all of its connections on one gateway.
+    let names: Vec<_> = FRAMEWORKS.into_iter().filter(|name| *name != "channels").collect();
+    let mut programs = Programs::start(&names, ("plain", port), 5);
     for node in 0..3 {
         cluster.nodes[node].kill();
         programs.wait_for_progress();

@@ -15,6 +15,7 @@ mod jobs;
 mod memory;
 mod outages;
 mod pipelines;
+mod pubsub;
 mod sentinel;
 mod shards;
 

@@ -176,6 +176,9 @@ impl Gossip {
     ) {
         self.addresses.set_announced(from, announced);
         for (node, address) in &discovery.relayed {
+            if let Some(node) = self.view.node_id(*node) {
+                self.monitor.detector_mut().on_reached_indirectly(node, self.monitor.now());
+            }
             if self.addresses.add_relayed(*node, address.clone()) {
                 self.reset_search_backoff(*node);
                 self.start_search(*node);

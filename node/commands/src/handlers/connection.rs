@@ -118,7 +118,11 @@ fn reset(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     cx.session.reset();
     cx.gateway.discard_transaction(cx.session);
     cx.gateway.instruments.remove_monitor(cx.session);
+    let is_counted_remotely = cx.session.is_subscriber() && cx.session.is_standalone();
     cx.gateway.pubsub.hub.unsubscribe_all(cx.session);
+    if is_counted_remotely {
+        cx.gateway.pubsub.hub.hold_until_announced(cx.session);
+    }
     cx.gateway.tracking.stop(cx.session);
     cx.gateway.instruments.set_trace_parent(cx.session, None);
     // The writer still uses the previous protocol, but simple strings are the same in both.

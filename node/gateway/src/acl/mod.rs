@@ -279,7 +279,7 @@ fn revoke_access(session: &Session) {
     session.auth.deauthenticate();
     // Held output may contain messages of a channel that is now denied.
     if matches!(session.state(), ConnectionState::AsyncCommand { .. })
-        && !session.transport.is_output_held()
+        && !(session.is_subscriber() && session.transport.is_output_held())
     {
         session.auth.is_revoked.set(true);
     } else {

@@ -135,6 +135,9 @@ impl Clients {
                 continue;
             }
             if session.transport.is_write_blocked() || session.transport.is_output_held() {
+                if !session.transport.is_write_blocked() {
+                    session.transport.send_released(&self.stats.bytes_out);
+                }
                 // Pub/sub messages keep accumulating even if the client does not read.
                 self.on_output_unsent(&session);
                 continue;

@@ -32,6 +32,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 pub use self::listeners::{ListenError, Listener, Listeners};
 pub use self::unix_socket::UnixSocket;
+use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::dispatch::{Progress, process_input};
 use crate::gateway::Gateway;
 use crate::session::{CloseState, ConnectionState, READ_BUFFER_BYTES, Session, Status};
@@ -48,13 +49,20 @@ const UNREAD_BYTES_MAX: u64 = 64 << 20;
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// How often a large request that waits for memory is checked again.
 const INPUT_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a paused publisher is checked again.
+const CONGESTION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Serves a connection until it ends.
 pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     // The node must exist for as long as a client can send commands.
     let _node_commands = gateway.node_commands.upgrade();
-    let mut connection =
-        Connection { gateway: &gateway, session: &session, write_stall: None, input_delay: None };
+    let mut connection = Connection {
+        gateway: &gateway,
+        session: &session,
+        write_stall: None,
+        input_delay: None,
+        congestion: None,
+    };
     let task = poll_fn(|cx| {
         let poll = connection.poll(cx);
         gateway.clients.update_client_memory(&session);
@@ -75,6 +83,8 @@ struct Connection<'a> {
     write_stall: Option<Pin<Box<Sleep>>>,
     /// Runs while a large request waits for memory.
     input_delay: Option<Pin<Box<Sleep>>>,
+    /// Since when a publisher has been paused, and the time until the next check.
+    congestion: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
 impl Connection<'_> {
@@ -103,6 +113,11 @@ impl Connection<'_> {
             }
             if session.transport.is_write_blocked() {
                 ready!(self.poll_output_room(cx));
+            }
+            if session.transport.is_output_held()
+                || session.waits.longest_relay_queue.get().is_some()
+            {
+                ready!(self.poll_pubsub_room(cx));
             }
             if session.has_pending_commands.get() {
                 self.run_input();
@@ -144,6 +159,7 @@ impl Connection<'_> {
         if self.session.is_sentinel() {
             return sentinel::process_input(self.gateway, self.session, input);
         }
+        self.session.waits.longest_relay_queue.set(None);
         let progress = process_input(self.gateway, self.session, input, now);
         if self.session.standalone().is_some_and(|client| !client.borrow().units.is_empty()) {
             standalone::start(self.gateway, self.session, now);
@@ -157,9 +173,8 @@ impl Connection<'_> {
         let (session, transport) = (self.session, &self.session.transport);
         let unsent_bytes = transport.output_bytes();
         if transport.is_output_held() {
-            return;
-        }
-        if let Poll::Ready(buffer) = transport.poll_send(cx, &self.gateway.stats.bytes_out) {
+            transport.send_released(&self.gateway.stats.bytes_out);
+        } else if let Poll::Ready(buffer) = transport.poll_send(cx, &self.gateway.stats.bytes_out) {
             self.gateway.clients.recycle_buffer(buffer);
             session.accounting.soft_limit_since.set(None);
         }
@@ -191,6 +206,30 @@ impl Connection<'_> {
         ready!(stall.as_mut().poll(cx));
         ready!(self.poll_eof_or_disconnect(cx));
         Poll::Pending
+    }
+
+    /// Ready unless much of the client's output is held, or it publishes faster than another node
+    /// receives.
+    #[cold]
+    fn poll_pubsub_room(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Session { transport, waits, .. } = &**self.session;
+        if transport.is_output_held()
+            && transport.output_bytes().max(transport.unsealed_bytes()) > OUTPUT_PAUSE_BYTES
+        {
+            transport.mark_stalled();
+            return Poll::Pending;
+        }
+        while let Some((_, node)) = waits.longest_relay_queue.get()
+            && let waited = self.congestion.as_ref().map(|(since, _)| since.elapsed())
+            && self.gateway.pubsub.is_congested(node, waited.unwrap_or_default())
+        {
+            let start = || (Instant::now(), Box::pin(sleep(CONGESTION_POLL_INTERVAL)));
+            let (_, delay) = self.congestion.get_or_insert_with(start);
+            ready!(delay.as_mut().poll(cx));
+            delay.set(sleep(CONGESTION_POLL_INTERVAL));
+        }
+        self.congestion = None;
+        Poll::Ready(())
     }
 
     /// Ready once a closing connection has sent its output. Discards input in the meantime, because
@@ -242,6 +281,7 @@ impl Connection<'_> {
                 if session.transport.is_write_blocked() {
                     ready!(self.poll_output_room(cx));
                 }
+                ready!(self.poll_pubsub_room(cx));
                 standalone::advance(gateway, session);
                 return Poll::Ready(());
             }

@@ -4,83 +4,67 @@
 //! or pattern with subscribers. Each change of interest has a sequence number, which those nodes
 //! acknowledge.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
 
 use quoris_cluster::Route;
 use quoris_engine::acl::Permissions;
 use quoris_resp::Writer;
-use tokio::sync::Notify;
-use tokio::time::sleep;
+use quoris_types::RaftId;
+use tokio::time::Instant;
 
-use super::interest::Interest;
+use super::holds::Holds;
 use super::patterns::ChannelMatcher;
+use super::source::{Names, Source};
 use super::{Message, Publisher, pattern_matches};
 use crate::clients::Clients;
 use crate::routing::Routes;
-use crate::session::{CloseState, Confirmation, Kind, Session};
+use crate::session::{CloseState, Confirmation, HoldReason, Kind, Session};
 
-/// Changes of the number of subscribers are collected for this long, and then announced together.
-const COUNT_DELAY: Duration = Duration::from_millis(10);
+/// The pattern that is announced for [`Hub::set_receive_all`].
+const WILDCARD: &[u8] = b"*";
 
 /// All subscriptions of a node's clients.
 pub struct Hub {
-    clients: Rc<Clients>,
-    /// The subscribers by name, one table per [`Kind`].
+    pub(super) clients: Rc<Clients>,
+    /// The subscribers by name, one table per [`Kind`]. No entry is empty.
     tables: [RefCell<BTreeMap<Rc<[u8]>, Subscribers>>; 3],
-    pub(super) interest: Interest,
-    /// The names whose number of subscribers has yet to be announced, by [`Kind`].
-    recounted: [RefCell<BTreeSet<Rc<[u8]>>>; 3],
-    count_changed: Notify,
+    receives_all: Cell<bool>,
+    /// The number of the latest change of interest.
+    sequence: Cell<u64>,
+    /// The nodes that have opened a stream to this one since it started.
+    pub(super) sources: RefCell<BTreeMap<RaftId, Rc<RefCell<Source>>>>,
+    pub(super) holds: Holds,
+}
+
+/// One client's subscription to one name.
+pub(super) struct Subscriber {
+    pub(super) session: Rc<Session>,
+    /// The change of interest that announced it.
+    pub(super) sequence: u64,
+    pub(super) since: Instant,
 }
 
 /// The subscribers of one channel or pattern.
 #[derive(Default)]
-pub(super) struct Subscribers {
-    /// Sequence number of the interest update that announced it to other nodes.
-    pub(super) sequence: u64,
-    /// Number of subscriptions awaiting confirmation.
-    pending_count: u32,
-    /// The subscribers, by client ID.
-    clients: BTreeMap<u64, Rc<Session>>,
+struct Subscribers {
+    /// By client ID. They are boxed because most names have one, and a node of the map has room for
+    /// eleven.
+    clients: BTreeMap<u64, Box<Subscriber>>,
 }
 
 impl Subscribers {
-    fn is_empty(&self) -> bool {
-        self.clients.is_empty() && self.pending_count == 0
+    fn sessions(&self) -> impl Iterator<Item = &Rc<Session>> {
+        self.clients.values().map(|subscriber| &subscriber.session)
     }
 
     #[cold]
     fn close_for_slow_pattern(&self) {
-        for client in
-            self.clients.values().filter(|it| it.transport.close_state() != CloseState::Now)
-        {
+        for client in self.sessions().filter(|it| it.transport.close_state() != CloseState::Now) {
             tracing::warn!(client = client.id, "closing a subscriber whose pattern is too slow");
             client.transport.kill();
         }
-    }
-}
-
-/// Subscriptions that have been announced to other nodes but not yet confirmed to the client.
-pub struct Announcement {
-    hub: Rc<Hub>,
-    kind: Kind,
-    names: Vec<Rc<[u8]>>,
-    sequence: u64,
-}
-
-impl Announcement {
-    /// Waits until all nodes with a stream to this one have acknowledged it, or the timeout.
-    pub async fn wait_for_acks(&self) {
-        self.hub.interest.wait_for_acks(self.sequence).await;
-    }
-}
-
-impl Drop for Announcement {
-    fn drop(&mut self) {
-        self.hub.withdraw(self.kind, &self.names);
     }
 }
 
@@ -89,36 +73,10 @@ impl Hub {
         Hub {
             clients,
             tables: Default::default(),
-            interest: Interest::default(),
-            recounted: Default::default(),
-            count_changed: Notify::new(),
-        }
-    }
-
-    /// Keeps the other nodes informed of the numbers of subscribers. Runs until dropped.
-    pub(crate) async fn announce_subscriber_counts(self: Rc<Self>) {
-        loop {
-            self.count_changed.notified().await;
-            sleep(COUNT_DELAY).await;
-            for kind in Kind::ALL {
-                let (table, mut by_count) =
-                    (self.tables[kind as usize].borrow(), BTreeMap::<_, Vec<_>>::new());
-                for name in self.recounted[kind as usize].take() {
-                    if let Some(subscribers) = table.get(&name) {
-                        by_count.entry(subscribers.clients.len()).or_default().push(name);
-                    }
-                }
-                for (count, names) in by_count {
-                    self.interest.broadcast(kind, &names, Some(count));
-                }
-            }
-        }
-    }
-
-    fn on_count_changed(&self, kind: Kind, name: &Rc<[u8]>) {
-        if !self.interest.has_no_peers() {
-            self.recounted[kind as usize].borrow_mut().insert(Rc::clone(name));
-            self.count_changed.notify_one();
+            receives_all: Cell::new(false),
+            sequence: Cell::new(0),
+            sources: RefCell::default(),
+            holds: Holds::new(HoldReason::Subscribe),
         }
     }
 
@@ -132,61 +90,65 @@ impl Hub {
         })
     }
 
-    /// Announces upcoming subscriptions to the other nodes. Returns `None` if there is nothing to
-    /// wait for, because there are no peers or all have already acknowledged these names.
-    pub fn announce(self: &Rc<Self>, kind: Kind, names: &[Rc<[u8]>]) -> Option<Announcement> {
-        if self.interest.has_no_peers() {
-            return None;
+    /// Has the other nodes informed of the number of subscribers of `name`.
+    fn announce(&self, kind: Kind, name: &Rc<[u8]>, is_removed: bool) {
+        self.sequence.update(|sequence| sequence + 1);
+        for source in self.sources.borrow().values() {
+            source.borrow_mut().announce(kind, name, is_removed);
         }
-        let mut table = self.tables[kind as usize].borrow_mut();
-        let is_new = |name: &&Rc<[u8]>| !table.contains_key(*name);
-        let new_names: Vec<Rc<[u8]>> = names.iter().filter(is_new).cloned().collect();
-        let known = names.iter().filter_map(|name| table.get(name));
-        let mut sequence = known.map(|subscribers| subscribers.sequence).max().unwrap_or(0);
-        if new_names.is_empty() && self.interest.is_acknowledged(sequence) {
-            return None;
+    }
+
+    /// Holds the client's output until the other nodes know the current subscriptions. Its later
+    /// commands still run.
+    pub fn hold_until_announced(&self, session: &Rc<Session>) {
+        let sources = self.sources.borrow();
+        for source in sources.values().map(|it| it.borrow()).filter(|it| it.has_stream()) {
+            self.holds.hold(session, &source.acks, self.sequence());
         }
-        let announced = self.interest.broadcast(kind, &new_names, Some(1));
-        for name in names {
-            let subscribers = table.entry(Rc::clone(name)).or_default();
-            subscribers.sequence =
-                if subscribers.sequence == 0 { announced } else { subscribers.sequence };
-            sequence = sequence.max(subscribers.sequence);
-            subscribers.pending_count += 1;
-        }
-        Some(Announcement { hub: Rc::clone(self), kind, names: names.to_vec(), sequence })
+    }
+
+    pub(super) fn sequence(&self) -> u64 {
+        self.sequence.get()
     }
 
     /// Sets whether the other nodes forward every cluster-wide message, regardless of local
     /// subscribers.
     pub fn set_receive_all(&self, is_on: bool) {
-        let wildcard: [Rc<[u8]>; 1] = [Rc::from(&b"*"[..])];
-        if !is_on {
-            return self.withdraw(Kind::Pattern, &wildcard);
-        }
-        let count = self.subscriber_count(Kind::Pattern, b"*");
-        let sequence = self.interest.broadcast(Kind::Pattern, &wildcard, Some(count));
-        let mut table = self.tables[Kind::Pattern as usize].borrow_mut();
-        let [name] = wildcard;
-        let subscribers = table.entry(name).or_default();
-        (subscribers.sequence, subscribers.pending_count) =
-            (sequence, subscribers.pending_count + 1);
+        self.receives_all.set(is_on);
+        self.announce(Kind::Pattern, &WILDCARD.into(), !is_on);
     }
 
-    /// Releases one pending subscription for each name, and announces the names that have no
-    /// subscribers left.
-    fn withdraw(&self, kind: Kind, names: &[Rc<[u8]>]) {
-        let mut removed = Vec::new();
-        let mut table = self.tables[kind as usize].borrow_mut();
-        for name in names {
-            let Some(subscribers) = table.get_mut(name) else { continue };
-            subscribers.pending_count -= 1;
-            if subscribers.is_empty() {
-                table.remove(name);
-                removed.push(Rc::clone(name));
+    /// The names whose messages this node needs.
+    pub(super) fn interest(&self) -> Names {
+        let of_kind = |kind| self.names(kind, None).into_iter().map(move |name| (kind, name));
+        let wildcard = self.receives_all.get().then(|| (Kind::Pattern, WILDCARD.into()));
+        Kind::ALL.into_iter().flat_map(of_kind).chain(wildcard).collect()
+    }
+
+    /// The number of subscribers of a name, if this node needs its messages.
+    pub(super) fn interest_in(&self, kind: Kind, name: &[u8]) -> Option<usize> {
+        let is_forced = self.receives_all.get() && (kind, name) == (Kind::Pattern, WILDCARD);
+        Some(self.subscriber_count(kind, name)).filter(|count| *count > 0 || is_forced)
+    }
+
+    /// Disconnects the clients that have a subscription for which `is_affected` holds.
+    pub(super) fn close_subscribers(
+        &self,
+        reason: &str,
+        is_affected: impl Fn(Kind, &[u8], &Subscriber) -> bool,
+    ) {
+        let mut count = 0_usize;
+        for kind in Kind::ALL {
+            for (name, subscribers) in &*self.tables[kind as usize].borrow() {
+                for it in subscribers.clients.values().filter(|it| is_affected(kind, name, it)) {
+                    count += usize::from(it.session.transport.close_state() != CloseState::Now);
+                    it.session.transport.kill();
+                }
             }
         }
-        self.interest.broadcast(kind, &removed, None);
+        if count > 0 {
+            tracing::warn!(count, reason, "closed subscribers that may have missed messages");
+        }
     }
 
     /// Subscribes a client and writes a confirmation for each name.
@@ -205,20 +167,16 @@ impl Hub {
         let mut subscriptions = session.subscriptions.borrow_mut();
         let subscribed = subscriptions.get_or_insert_default();
         let mut table = self.tables[kind as usize].borrow_mut();
-        let mut new_names = Vec::new();
+        let since = Instant::now();
         for name in names {
             // All subscribers share one copy of the name.
-            let known = table.get_key_value(name).map(|(known, _)| Rc::clone(known));
-            let name = known.unwrap_or_else(|| {
-                new_names.push(Rc::clone(name));
-                table.insert(Rc::clone(name), Subscribers::default());
-                Rc::clone(name)
-            });
+            let name = Rc::clone(table.get_key_value(name).map_or(name, |(known, _)| known));
             if subscribed.add(kind, &name) {
-                let subscribers =
-                    table.get_mut(&name).expect("the name was just inserted if it was missing");
-                subscribers.clients.insert(session.id, Rc::clone(session));
-                self.on_count_changed(kind, &name);
+                self.announce(kind, &name, /* is_removed */ false);
+                let entry =
+                    Subscriber { session: Rc::clone(session), sequence: self.sequence(), since };
+                let subscribers = table.entry(Rc::clone(&name)).or_default();
+                subscribers.clients.insert(session.id, Box::new(entry));
             }
             Confirmation { kind, is_subscribe: true }.write(
                 Some(&name),
@@ -226,10 +184,7 @@ impl Hub {
                 reply,
             );
         }
-        let sequence = self.interest.broadcast(kind, &new_names, Some(1));
-        for name in new_names {
-            table.get_mut(&name).expect("the name was inserted above").sequence = sequence;
-        }
+        self.hold_until_announced(session);
     }
 
     /// Unsubscribes a client from `names`, or from everything of this kind, and confirms each. A
@@ -281,7 +236,6 @@ impl Hub {
     ) {
         let mut subscriptions = session.subscriptions.borrow_mut();
         let mut table = self.tables[kind as usize].borrow_mut();
-        let mut removed = Vec::new();
         for name in names {
             let mut count = 0;
             if let Some(subscribed) = &mut *subscriptions {
@@ -289,10 +243,9 @@ impl Hub {
                     && let Some(subscribers) = table.get_mut(name)
                 {
                     subscribers.clients.remove(&session.id);
-                    self.on_count_changed(kind, name);
-                    if subscribers.is_empty() {
+                    self.announce(kind, name, subscribers.clients.is_empty());
+                    if subscribers.clients.is_empty() {
                         table.remove(name);
-                        removed.push(Rc::clone(name));
                     }
                 }
                 count = subscribed.confirmation_count(kind);
@@ -302,7 +255,6 @@ impl Hub {
         if subscriptions.as_ref().is_some_and(|subscribed| subscribed.is_empty()) {
             *subscriptions = None;
         }
-        self.interest.broadcast(kind, &removed, None);
     }
 
     /// Delivers a message to this node's subscribers and returns the number of deliveries. `kind`
@@ -323,7 +275,7 @@ impl Hub {
         kind: Kind,
         (channel, payload): (&[u8], &[u8]),
         publisher: &mut Option<Publisher<'_>>,
-        is_receiver: impl Fn(&Session) -> bool,
+        is_receiver: impl Fn(&Subscriber) -> bool,
     ) -> usize {
         let message_type: &[u8] = if kind == Kind::Shard { b"smessage" } else { b"message" };
         let mut sent = 0;
@@ -332,7 +284,7 @@ impl Hub {
             let clients = subscribers.clients.values();
             sent += clients
                 .filter(|client| {
-                    is_receiver(client) && message.send(&self.clients, client, publisher)
+                    is_receiver(client) && message.send(&self.clients, &client.session, publisher)
                 })
                 .count();
         };
@@ -366,23 +318,22 @@ impl Hub {
     /// Returns the sorted names that have subscribers, optionally filtered by `pattern`.
     pub fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Rc<[u8]>> {
         let table = self.tables[kind as usize].borrow();
-        let subscribed = table.iter().filter(|(_, subscribers)| !subscribers.clients.is_empty());
-        let matching = subscribed
-            .filter(|(name, _)| pattern.is_none_or(|pattern| pattern_matches(pattern, name)));
-        matching.map(|(name, _)| Rc::clone(name)).collect()
+        let matches = |name: &&Rc<[u8]>| pattern.is_none_or(|it| pattern_matches(it, name));
+        table.keys().filter(matches).cloned().collect()
     }
 
     /// Returns the number of names that have subscribers.
     pub fn len(&self, kind: Kind) -> usize {
-        let table = self.tables[kind as usize].borrow();
-        table.values().filter(|subscribers| !subscribers.clients.is_empty()).count()
+        self.tables[kind as usize].borrow().len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        Kind::ALL.into_iter().all(|kind| self.len(kind) == 0)
     }
 
     /// Whether any client subscribes to a cluster-wide channel or a pattern.
     pub(crate) fn has_subscribers(&self) -> bool {
-        let kinds = [Kind::Channel, Kind::Pattern];
-        let has_clients = |subscribers: &Subscribers| !subscribers.clients.is_empty();
-        kinds.into_iter().any(|kind| self.tables[kind as usize].borrow().values().any(has_clients))
+        self.len(Kind::Channel) + self.len(Kind::Pattern) > 0
     }
 
     pub fn subscriber_count(&self, kind: Kind, name: &[u8]) -> usize {
@@ -401,24 +352,14 @@ impl Hub {
                 continue;
             }
             let table = self.tables[Kind::Shard as usize].borrow();
-            let clients =
-                table.get(&name).map(|subscribers| subscribers.clients.clone()).unwrap_or_default();
+            let clients: Vec<_> =
+                table.get(&name).into_iter().flat_map(Subscribers::sessions).cloned().collect();
             drop(table);
-            for session in clients.values().filter(|session| !session.is_standalone()) {
+            for session in clients.iter().filter(|session| !session.is_standalone()) {
                 self.clients.push(session, |reply| {
                     self.unsubscribe(session, Kind::Shard, Some(&[&name]), reply);
                 });
             }
-        }
-    }
-
-    /// Visits every name that has a current or pending subscriber, with the number of current ones.
-    pub(super) fn for_each_name(&self, mut visit: impl FnMut(Kind, &Rc<[u8]>, usize)) {
-        for kind in Kind::ALL {
-            self.tables[kind as usize]
-                .borrow()
-                .iter()
-                .for_each(|(name, it)| visit(kind, name, it.clients.len()));
         }
     }
 }

@@ -9,62 +9,79 @@
 //!
 //! # Between nodes
 //!
-//! Every node has a stream to every other node ([`relay`]), apart from other bus traffic. It
-//! forwards only the messages that the peer is interested in. Nodes announce which names have
-//! subscribers ([`interest`]): the full set when a stream opens, and changes after that. Until a
-//! peer's interest is known, it receives everything.
+//! Invariant: a subscriber gets every message that is published after its confirmation, or is
+//! disconnected. The exception is a message whose node dies before it has passed it on.
 //!
-//! A subscription is confirmed to the client after all nodes with a stream to this one have
-//! acknowledged it. Every message published anywhere after the confirmation therefore arrives,
-//! unless a connection between nodes breaks: as in Redis, delivery is at most once. Messages from
-//! one publisher arrive in order, because they all take the same path.
+//! Every node has a stream to every other node ([`relay`]), apart from other bus traffic. The
+//! receiver ([`source`]) announces its *interest*, the names that have subscribers. The sender
+//! ([`peer`]) numbers the matching messages and keeps them until they are acknowledged, so that the
+//! next stream can replay them. While it has no stream, it keeps all messages.
+//!
+//! Commands take effect at once, but two kinds of reply wait for acknowledgments ([`holds`]):
+//!
+//! - A confirmation waits until the other nodes know the subscription.
+//! - On the standalone port, the reply to `PUBLISH` waits until the nodes with subscribers have
+//!   delivered the message. A later message therefore cannot overtake it through another gateway.
+//!
+//! Both waits time out, and the late node is not waited for again until it has caught up.
+//!
+//! A message is missed if a full queue drops it, or if its sender filters it out because it does not
+//! know a subscription yet. The sender reports both ([`gaps`]) ahead of any later message, and the
+//! receiver closes the affected subscribers. A node that stays cut off from a live peer gets no such
+//! report, and closes all of them.
 //!
 //! A standalone client outlives the leader, and would not notice a message that was lost with it.
 //! It therefore gets the messages of scripts and transactions from the log of its own node, or
-//! from the [feed](crate::proxy::feed) of another shard.
-//!
-//! Invariant: a stalled node delays no client for long. A subscription's confirmation waits for at
-//! most [`ACK_TIMEOUT`], and so does a publisher for [congested](PubSub::is_congested) nodes.
+//! from the feed of another shard.
 
 pub(crate) mod backlog;
+mod gaps;
+mod holds;
 mod hub;
-mod interest;
 mod message;
 mod patterns;
 mod peer;
 mod relay;
+mod source;
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::cell::{Cell, LazyCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quoris_cluster::Cluster;
+use quoris_proto::pubsub as wire;
 use quoris_types::RaftId;
-use tokio::time::{Instant, sleep};
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use self::backlog::Backlog;
-pub use self::hub::{Announcement, Hub};
+use self::gaps::buckets_of_message;
+use self::holds::Holds;
+pub use self::hub::Hub;
 use self::message::Message;
 pub use self::message::Publisher;
 use self::peer::Peer;
-use self::relay::Relay;
+use self::relay::Inbound;
 pub(crate) use self::relay::{InboundStreams, run};
 use crate::hooks::RedisReplicas;
-use crate::session::{Kind, Session};
+use crate::session::{HoldReason, Kind, Session};
 
-/// How long a subscription waits for other nodes to acknowledge it. A node that misses this
-/// deadline is about to lose its stream, and learns of the subscription on the next one.
-pub(crate) const ACK_TIMEOUT: Duration = Duration::from_millis(250);
-
-const CONGESTION_TIMEOUT: Duration = Duration::from_millis(250);
-const CONGESTION_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How long the reply to `PUBLISH` waits for other nodes.
+const PUBLISH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Delivers published messages to local subscribers, other nodes and Redis replicas.
 pub struct PubSub {
     pub hub: Rc<Hub>,
     pub(crate) backlog: RefCell<Backlog>,
-    relay: Relay,
+    peers: RefCell<BTreeMap<RaftId, Rc<RefCell<Peer>>>>,
+    holds: Holds,
+    /// A node that joins has missed messages.
+    has_published: Cell<bool>,
+    /// The streams that [`run`] has yet to serve.
+    accepted: RefCell<Vec<Inbound>>,
+    stream_accepted: Notify,
     /// The limit of each peer's queue.
     queue_bytes_max: usize,
     cluster: Rc<Cluster>,
@@ -81,7 +98,11 @@ impl PubSub {
         PubSub {
             hub,
             backlog: RefCell::default(),
-            relay: Relay::default(),
+            peers: RefCell::default(),
+            holds: Holds::new(HoldReason::Publish),
+            has_published: Cell::new(false),
+            accepted: RefCell::default(),
+            stream_accepted: Notify::new(),
             queue_bytes_max,
             cluster,
             redis_replicas,
@@ -90,81 +111,117 @@ impl PubSub {
 
     /// The memory of the subscriptions of other nodes, and of the messages that their queues share.
     pub(crate) fn relay_bytes(&self) -> usize {
-        let peers = self.relay.peers.borrow();
-        let queued = peers.values().map(|peer| peer.queued_bytes()).max().unwrap_or(0);
-        queued + peers.values().map(|peer| peer.interest_bytes()).sum::<usize>()
+        let peers = self.peers.borrow();
+        let queued = peers.values().map(|peer| peer.borrow().queued_bytes()).max().unwrap_or(0);
+        queued + peers.values().map(|peer| peer.borrow().interest_bytes()).sum::<usize>()
     }
 
-    /// Publishes a message cluster-wide. Returns the number of deliveries to this node's clients.
+    /// Publishes a client's message cluster-wide, and returns the reply to `PUBLISH`. The output of
+    /// a standalone client is held until the other nodes have delivered the message.
     pub fn publish(
         &self,
+        session: &Rc<Session>,
         kind: Kind,
-        channel: &[u8],
-        payload: &[u8],
+        message: (&[u8], &[u8]),
         publisher: Option<Publisher<'_>>,
     ) -> usize {
-        self.relay.publish(kind, (channel, payload), /* is_logged */ false);
+        let remote = self.relay(kind, message, Some(session));
+        self.hub.deliver(kind, message, publisher) + usize::from(session.is_standalone()) * remote
+    }
+
+    /// Passes a message to the Redis replicas and to every node that needs it, and counts the
+    /// receivers on those nodes. A message without a `publisher` comes from the log.
+    fn relay(
+        &self,
+        kind: Kind,
+        (channel, payload): (&[u8], &[u8]),
+        publisher: Option<&Rc<Session>>,
+    ) -> usize {
+        self.has_published.set(true);
         self.redis_replicas.on_message(kind, channel, payload);
-        self.hub.deliver(kind, (channel, payload), publisher)
-    }
-
-    /// Whether a node with subscribers for `channel` has a long queue that still advances. The
-    /// publisher should then wait, because a full queue drops messages.
-    pub fn is_congested(&self, kind: Kind, channel: &[u8]) -> bool {
-        let peers = self.relay.peers.borrow();
-        peers.values().any(|peer| peer.is_congested() && peer.is_interested(kind, channel))
-    }
-
-    /// Waits for at most 250 ms, so that faster publishers cannot starve this one.
-    pub async fn wait_while_congested(&self, kind: Kind, channel: &[u8]) {
-        let deadline = Instant::now() + CONGESTION_TIMEOUT;
-        while self.is_congested(kind, channel) && Instant::now() < deadline {
-            sleep(CONGESTION_POLL_INTERVAL).await;
+        let (sharded, is_logged) = (kind == Kind::Shard, publisher.is_none());
+        let buckets = LazyCell::new(|| buckets_of_message(channel, is_logged));
+        let queued = LazyCell::new(|| {
+            let mut payload = Bytes::from([channel, payload].concat());
+            let channel = payload.split_to(channel.len());
+            (wire::Publication { channel, payload, sharded, is_logged, age_ms: 0 }, Instant::now())
+        });
+        let mut receivers = 0;
+        for (id, peer) in &*self.peers.borrow() {
+            let peer = &mut *peer.borrow_mut();
+            let Some(count) = peer.receiver_count(kind, channel) else {
+                peer.record_filtered(*buckets);
+                continue;
+            };
+            receivers += count;
+            let number = peer.push(queued.0.clone(), queued.1);
+            let Some(session) = publisher else { continue };
+            session
+                .waits
+                .longest_relay_queue
+                .update(|it| it.max(Some((peer.advancing_bytes(), *id))));
+            match session.standalone() {
+                Some(_) if count > 0 => self.holds.hold(session, &peer.acks, number),
+                Some(_) => peer.acks.skip(number),
+                None => {}
+            }
         }
+        receivers
+    }
+
+    /// Whether a client that has published to `node` must pause, because a full queue drops
+    /// messages. The limit is higher once it has `waited`, so that other publishers cannot starve it.
+    pub(crate) fn is_congested(&self, node: RaftId, waited: Duration) -> bool {
+        let bytes_max = self.queue_bytes_max / if waited < PUBLISH_TIMEOUT { 8 } else { 2 };
+        self.peers.borrow().get(&node).is_some_and(|it| it.borrow().advancing_bytes() > bytes_max)
+    }
+
+    /// For each other node, the number of the last message of a standalone client whose reply has
+    /// not waited for that node. While this does not change, messages keep their order.
+    pub fn unawaited_messages(&self) -> BTreeMap<RaftId, u64> {
+        self.peers.borrow().iter().map(|(id, peer)| (*id, peer.borrow().acks.skipped())).collect()
     }
 
     /// Publishes a message of an applied log entry. The proposer sends it to all subscribers except
     /// the standalone clients of other nodes, which get it from their own log or from a feed.
     pub(crate) fn publish_logged(&self, kind: Kind, message: (&[u8], &[u8]), is_proposer: bool) {
         if is_proposer {
-            self.relay.publish(kind, message, /* is_logged */ true);
-            self.redis_replicas.on_message(kind, message.0, message.1);
+            self.relay(kind, message, None);
         }
-        self.hub.deliver_to(kind, message, &mut None, |it| is_proposer || it.is_standalone());
+        self.hub
+            .deliver_to(kind, message, &mut None, |it| is_proposer || it.session.is_standalone());
     }
 
     /// Delivers a message or notification of another shard to the standalone clients.
     pub(crate) fn deliver_from_feed(&self, kind: Kind, message: (&[u8], &[u8])) {
-        self.hub.deliver_to(kind, message, &mut None, Session::is_standalone);
+        self.hub.deliver_to(kind, message, &mut None, |it| it.session.is_standalone());
     }
 
-    /// Whether `node` may have a subscriber for a channel.
+    /// Whether `node` may have a subscriber for a notification. If not, records it as filtered out.
     pub(crate) fn is_interested(&self, node: RaftId, channel: &[u8]) -> bool {
-        self.relay
-            .peers
-            .borrow()
-            .get(&node)
-            .is_none_or(|it| it.is_interested(Kind::Channel, channel))
+        let peers = self.peers.borrow();
+        let Some(mut peer) = peers.get(&node).map(|it| it.borrow_mut()) else { return true };
+        let is_interested = peer.receiver_count(Kind::Channel, channel).is_some();
+        if !is_interested {
+            peer.record_filtered(buckets_of_message(channel, /* is_logged */ false));
+        }
+        is_interested
     }
 
     /// Sums `count` over the other nodes if `session` is a standalone client, to which the cluster
     /// appears as one server.
-    fn sum_over_peers(&self, session: &Session, count: impl FnMut(&Rc<Peer>) -> usize) -> usize {
+    fn sum_over_peers(&self, session: &Session, count: impl Fn(&Peer) -> usize) -> usize {
         if session.is_standalone() {
-            self.relay.peers.borrow().values().map(count).sum()
+            self.peers.borrow().values().map(|peer| count(&peer.borrow())).sum()
         } else {
             0
         }
     }
 
-    /// Counts the receivers of a message on other nodes, if the replies to `session` include them.
-    pub fn remote_receiver_count(&self, session: &Session, kind: Kind, channel: &[u8]) -> usize {
-        self.sum_over_peers(session, |peer| peer.receiver_count(kind, channel))
-    }
-
     /// The reply to `PUBLISH` for `session`, without publishing.
     pub(crate) fn receiver_count(&self, session: &Session, kind: Kind, channel: &[u8]) -> usize {
-        self.hub.receiver_count(kind, channel) + self.remote_receiver_count(session, kind, channel)
+        self.hub.receiver_count(kind, channel)
+            + self.sum_over_peers(session, |peer| peer.receiver_count(kind, channel).unwrap_or(0))
     }
 
     /// The reply to `PUBSUB NUMSUB` or `SHARDNUMSUB` for `session`.
@@ -182,8 +239,8 @@ impl PubSub {
         pattern: Option<&[u8]>,
     ) -> BTreeSet<Rc<[u8]>> {
         let mut names: BTreeSet<_> = self.hub.names(kind, pattern).into_iter().collect();
-        for peer in self.relay.peers.borrow().values().filter(|_| session.is_standalone()) {
-            names.extend(peer.names(kind, pattern));
+        for peer in self.peers.borrow().values().filter(|_| session.is_standalone()) {
+            names.extend(peer.borrow().names(kind, pattern));
         }
         names
     }

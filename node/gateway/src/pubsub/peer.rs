@@ -1,77 +1,127 @@
 //! The outbound pub/sub state for one other node: its interest (the channels and patterns that have
-//! subscribers there) and the queue of messages to forward to it.
+//! subscribers there) and the messages that it has yet to acknowledge.
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use quoris_proto::pubsub as wire;
 use quoris_proto::pubsub::change::Kind as WireKind;
-use quoris_types::RaftId;
 use tokio::time::Instant;
 
+use super::gaps::{Gaps, age_ms, buckets_of_message, buckets_of_name};
+use super::holds::Acks;
 use super::patterns::ChannelMatcher;
 use super::{Kind, pattern_matches};
 
-/// Publishers wait while the queue of a node that is not stalled exceeds this fraction of its limit.
-const CONGESTED_DIVISOR: usize = 8;
-/// A node is stalled if its stream has taken no message for this long.
-const STALL_TIMEOUT: Duration = Duration::from_millis(250);
+/// Acknowledgments may be delayed while the queue is below this fraction of its limit.
+const DELAYED_ACK_DIVISOR: usize = 64;
+/// A node is stalled if it has acknowledged nothing for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long messages are kept for a node without a stream.
+const RETENTION: Duration = Duration::from_secs(30);
 /// A batch is sent once it reaches this size.
 const BATCH_BYTES: usize = 64 << 10;
 /// Bytes charged per message or name in addition to its text.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
 pub(super) struct Peer {
-    pub(super) id: RaftId,
-    /// It is in this node's shard.
-    pub(super) is_same_shard: Cell<bool>,
-    /// Beyond this, the oldest messages are dropped.
-    queue_bytes_max: usize,
-    interest: RefCell<PeerInterest>,
-    queue: RefCell<Queue>,
+    /// Its progress in this node's messages.
+    pub(super) acks: Rc<Acks>,
+    epoch: u64,
+    queue: Queue,
+    /// The messages that did not match its interest.
+    filtered: Gaps,
+    /// Identifies `stream`.
+    generation: u64,
+    stream: Stream,
 }
 
-/// The names that a node has subscribers for.
+/// The unacknowledged messages, which have consecutive numbers.
 #[derive(Default)]
-struct PeerInterest {
-    /// The full set has been received, so other messages need not be forwarded.
-    is_complete: bool,
+struct Queue {
+    /// Each message with the time of its publication.
+    messages: VecDeque<(wire::Publication, Instant)>,
+    /// The number of the message before the first.
+    previous: u64,
+    bytes: usize,
+    bytes_max: usize,
+    /// The size of one large message, which does not count against `bytes_max`.
+    exempt_bytes: usize,
+    /// The messages that were removed without an acknowledgment.
+    dropped: Option<Gaps>,
+}
+
+#[derive(Default)]
+struct Stream {
     /// The number of subscribers by name. The names are copied out of the received messages, so
     /// that those can be freed.
     names: [BTreeMap<Rc<[u8]>, usize>; 3],
     /// The approximate memory of `names`.
-    bytes: usize,
-}
-
-#[derive(Default)]
-struct Queue {
-    messages: VecDeque<wire::Publication>,
-    bytes: usize,
-    /// The latest interest update received, which is yet to be acknowledged.
-    pending_ack: Option<u64>,
-    /// Generation of the stream that may take from the queue.
-    generation: u64,
-    /// Messages dropped since the queue was last empty.
-    dropped: u64,
-    /// When the stream last took a message, or the queue was last empty.
+    name_bytes: usize,
+    /// The latest complete interest update, and the latest that a batch has acknowledged.
+    interest: Option<u64>,
+    acked_interest: Option<u64>,
+    /// An update is partly applied. Its gaps must be reported before the messages that follow them.
+    is_updating: bool,
+    /// The buckets of the names that were added since `acked_interest`.
+    new_buckets: BTreeSet<u32>,
+    /// The last message that was queued before the interest was known.
+    replay_end: u64,
+    /// The last message that was sent.
+    sent: u64,
+    /// When the node last acknowledged a message or had none outstanding. `None` once it has stalled.
     progress_at: Option<Instant>,
     waker: Option<Waker>,
 }
 
-impl Queue {
+impl Stream {
     fn wake(&mut self) {
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
     }
 
-    fn take_first(&mut self) -> Option<wire::Publication> {
+    fn apply(&mut self, change: &wire::Change) {
+        let kind = match WireKind::try_from(change.kind) {
+            Ok(WireKind::Channel) => Kind::Channel,
+            Ok(WireKind::Pattern) => Kind::Pattern,
+            Ok(WireKind::ShardChannel) => Kind::Shard,
+            // A subscription kind from a newer release, which this node never publishes to.
+            Err(_) => return,
+        };
+        let (names, name) = (&mut self.names[kind as usize], &change.name[..]);
+        let bytes = name.len() + MESSAGE_OVERHEAD_BYTES;
+        if !change.subscribed {
+            self.name_bytes -= names.remove(name).map_or(0, |_| bytes);
+        } else if names.insert(name.into(), change.subscriber_count as u32 as usize).is_none() {
+            self.name_bytes += bytes;
+            self.new_buckets.extend(buckets_of_name(kind, name));
+        }
+    }
+}
+
+impl Queue {
+    fn last_number(&self) -> u64 {
+        self.previous + self.messages.len() as u64
+    }
+
+    fn pop(&mut self) -> Option<(wire::Publication, Instant)> {
         let first = self.messages.pop_front()?;
-        self.bytes -= charged_bytes(&first);
+        let bytes = charged_bytes(&first.0);
+        (self.previous, self.bytes) = (self.previous + 1, self.bytes - bytes);
+        if bytes >= self.exempt_bytes {
+            self.exempt_bytes = 0;
+        }
         Some(first)
+    }
+
+    fn drop_oldest(&mut self) {
+        let Some((message, published_at)) = self.pop() else { return };
+        let dropped = self.dropped.get_or_insert_default();
+        dropped.record(buckets_of_message(&message.channel, message.is_logged));
+        dropped.stamp(published_at);
     }
 }
 
@@ -80,161 +130,167 @@ fn charged_bytes(publication: &wire::Publication) -> usize {
 }
 
 impl Peer {
-    pub(super) fn new(id: RaftId, queue_bytes_max: usize) -> Self {
-        let (interest, queue) = (RefCell::default(), RefCell::default());
-        Peer { id, is_same_shard: Cell::new(false), queue_bytes_max, interest, queue }
+    /// `filtered` describes the messages that were published before the node was known.
+    pub(super) fn new(epoch: u64, queue_bytes_max: usize, filtered: Gaps) -> Self {
+        let queue = Queue { bytes_max: queue_bytes_max, ..Queue::default() };
+        let (acks, stream) = Default::default();
+        Peer { acks, epoch, queue, filtered, generation: 0, stream }
     }
 
     pub(super) fn interest_bytes(&self) -> usize {
-        self.interest.borrow().bytes
+        self.stream.name_bytes
     }
 
     pub(super) fn queued_bytes(&self) -> usize {
-        self.queue.borrow().bytes
+        self.queue.bytes
     }
 
-    /// Whether to forward a message to this node. While its interest is unknown, that is so except
-    /// for the shard channels of another shard.
-    pub(super) fn is_interested(&self, kind: Kind, channel: &[u8]) -> bool {
-        let known_interest = self.interest.borrow();
-        if !known_interest.is_complete && (kind != Kind::Shard || self.is_same_shard.get())
-            || known_interest.names[kind as usize].contains_key(channel)
-        {
-            return true;
+    /// The size of the queue if it advances, so that slowing down publishers would shorten it.
+    pub(super) fn advancing_bytes(&self) -> usize {
+        self.stream.progress_at.map_or(0, |_| self.queue.bytes)
+    }
+
+    /// The number of its subscriptions that match a channel, or `None` if it does not need the
+    /// message. While its interest is unknown, it needs all.
+    pub(super) fn receiver_count(&self, kind: Kind, channel: &[u8]) -> Option<usize> {
+        if self.stream.interest.is_none() {
+            return Some(0);
         }
-        let mut patterns = known_interest.names[Kind::Pattern as usize].keys();
-        let mut matcher = ChannelMatcher::new(channel);
-        kind == Kind::Channel && patterns.any(|pattern| matcher.matches(pattern) != Some(false))
+        let mut total = self.stream.names[kind as usize].get(channel).copied();
+        let patterns = &self.stream.names[Kind::Pattern as usize];
+        if kind == Kind::Channel && !patterns.is_empty() {
+            let mut matcher = ChannelMatcher::new(channel);
+            for (pattern, count) in patterns {
+                match matcher.matches(pattern) {
+                    Some(true) => *total.get_or_insert(0) += count,
+                    Some(false) => {}
+                    None => total = total.or(Some(0)),
+                }
+            }
+        }
+        total
     }
 
     pub(super) fn subscriber_count(&self, kind: Kind, name: &[u8]) -> usize {
-        self.interest.borrow().names[kind as usize].get(name).copied().unwrap_or(0)
-    }
-
-    /// The number of its subscriptions that match a channel.
-    pub(super) fn receiver_count(&self, kind: Kind, channel: &[u8]) -> usize {
-        let patterns = &self.interest.borrow().names[Kind::Pattern as usize];
-        let mut matcher = ChannelMatcher::new(channel);
-        let matching = patterns
-            .iter()
-            .filter(|(pattern, _)| kind == Kind::Channel && matcher.matches(pattern) == Some(true));
-        self.subscriber_count(kind, channel) + matching.map(|(_, count)| count).sum::<usize>()
+        self.stream.names[kind as usize].get(name).copied().unwrap_or(0)
     }
 
     /// Its names that have subscribers, optionally filtered by `pattern`.
     pub(super) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Rc<[u8]>> {
-        let names = &self.interest.borrow().names[kind as usize];
-        let matching = names.iter().filter(|(name, count)| {
+        let matching = self.stream.names[kind as usize].iter().filter(|(name, count)| {
             **count > 0 && pattern.is_none_or(|pattern| pattern_matches(pattern, name))
         });
         matching.map(|(name, _)| Rc::clone(name)).collect()
     }
 
-    /// Whether messages are published faster than this node receives them, so that slowing down the
-    /// publishers would prevent their loss.
-    pub(super) fn is_congested(&self) -> bool {
-        let queue = self.queue.borrow();
-        queue.bytes > self.queue_bytes_max / CONGESTED_DIVISOR
-            && queue.progress_at.is_some_and(|at| at.elapsed() < STALL_TIMEOUT)
+    pub(super) fn record_filtered(&mut self, buckets: [u32; 2]) {
+        self.filtered.record(buckets);
     }
 
-    /// Queues a message, dropping the oldest ones if the queue is full.
-    pub(super) fn push(&self, publication: wire::Publication) {
-        let queue = &mut *self.queue.borrow_mut();
+    /// Queues a message and returns its number. Drops the oldest ones if the queue is full.
+    pub(super) fn push(&mut self, publication: wire::Publication, now: Instant) -> u64 {
+        let (queue, bytes) = (&mut self.queue, charged_bytes(&publication));
         if queue.messages.is_empty() {
-            queue.progress_at = Some(Instant::now());
+            self.stream.progress_at = self.stream.interest.map(|_| now);
         }
-        queue.bytes += charged_bytes(&publication);
-        queue.messages.push_back(publication);
-        while queue.bytes > self.queue_bytes_max && queue.messages.len() > 1 {
-            queue.take_first();
-            if queue.dropped == 0 {
-                let peer = self.id;
-                tracing::warn!(peer = %format_args!("{peer:016x}"), "pub/sub queue is full; dropping the oldest messages");
-            }
-            queue.dropped += 1;
+        queue.bytes += bytes;
+        queue.messages.push_back((publication, now));
+        while queue.bytes > queue.bytes_max + queue.exempt_bytes.max(bytes) {
+            queue.drop_oldest();
         }
-        queue.wake();
+        queue.exempt_bytes = queue.exempt_bytes.max(bytes);
+        self.stream.wake();
+        queue.last_number()
     }
 
-    /// Applies an interest update and schedules its acknowledgment.
-    pub(super) fn apply_interest(&self, interest: wire::Interest) {
-        let mut known_interest = self.interest.borrow_mut();
-        for change in interest.changes {
-            let kind = match WireKind::try_from(change.kind) {
-                Ok(WireKind::Channel) => Kind::Channel,
-                Ok(WireKind::Pattern) => Kind::Pattern,
-                Ok(WireKind::ShardChannel) => Kind::Shard,
-                // A subscription kind from a newer release, which this node never publishes to.
-                Err(_) => continue,
-            };
-            let names = &mut known_interest.names[kind as usize];
-            let bytes = change.name.len() + MESSAGE_OVERHEAD_BYTES;
-            if !change.subscribed {
-                known_interest.bytes -= names.remove(&change.name[..]).map_or(0, |_| bytes);
-            } else if names
-                .insert(change.name[..].into(), change.subscriber_count as u32 as usize)
-                .is_none()
-            {
-                known_interest.bytes += bytes;
-            }
+    /// Applies a part of an interest update. Returns the number of the message that it acknowledges.
+    pub(super) fn apply_interest(&mut self, interest: &wire::Interest, now: Instant) -> u64 {
+        let Peer { queue, stream, .. } = self;
+        interest.changes.iter().for_each(|change| stream.apply(change));
+        let was_updating = std::mem::replace(&mut stream.is_updating, !interest.complete);
+        if interest.complete && stream.interest.replace(interest.number).is_none() {
+            (stream.replay_end, stream.progress_at) = (queue.last_number(), Some(now));
         }
-        known_interest.is_complete |= interest.complete;
-        if interest.complete {
-            let queue = &mut *self.queue.borrow_mut();
-            queue.pending_ack = Some(interest.number);
-            queue.wake();
+        if was_updating || stream.interest != stream.acked_interest {
+            stream.wake();
         }
+        let acked = interest.acked_message.min(stream.sent);
+        if acked > self.acks.acked() {
+            stream.progress_at = Some(now);
+        }
+        if acked >= queue.previous {
+            queue.dropped = None;
+        }
+        while queue.previous < acked && queue.pop().is_some() {}
+        acked
     }
 
-    /// Invalidates the previous stream and returns the generation of the next one.
-    pub(super) fn begin_stream(&self) -> u64 {
-        *self.interest.borrow_mut() = PeerInterest::default();
-        let queue = &mut *self.queue.borrow_mut();
-        queue.generation += 1;
-        queue.pending_ack = None;
-        queue.wake();
-        queue.generation
+    pub(super) fn generation(&self) -> u64 {
+        self.generation
     }
 
-    /// Discards the queue and the known interest after the stream to the node has ended.
-    pub(super) fn on_disconnect(&self) {
-        *self.interest.borrow_mut() = PeerInterest::default();
-        let queue = &mut *self.queue.borrow_mut();
-        queue.messages.clear();
-        queue.bytes = 0;
+    /// Forgets the interest. The next stream starts with the oldest unacknowledged message.
+    pub(super) fn end_stream(&mut self) {
+        std::mem::take(&mut self.stream).wake();
+        self.generation += 1;
     }
 
-    /// Polls for the next batch of messages. Returns `None` if the stream of `generation` has been
-    /// superseded.
+    /// Periodic maintenance. Returns `true` if the node has stalled since the last call.
+    pub(super) fn tick(&mut self, now: Instant) -> bool {
+        let Peer { queue, stream, .. } = self;
+        self.filtered.stamp(now);
+        while stream.interest.is_none()
+            && queue.messages.front().is_some_and(|(_, at)| now - *at > RETENTION)
+        {
+            queue.drop_oldest();
+        }
+        if queue.messages.is_empty() {
+            queue.messages.shrink_to(BATCH_BYTES / MESSAGE_OVERHEAD_BYTES);
+            return false;
+        }
+        stream.progress_at.take_if(|at| now - *at >= STALL_TIMEOUT).is_some()
+    }
+
+    /// Polls for the next batch of messages. Yields `None` if the stream of `generation` has ended.
     pub(super) fn poll_batch(
-        &self,
+        &mut self,
         generation: u64,
-        cx: &mut Context<'_>,
+        now: Instant,
+        cx: &Context<'_>,
     ) -> Poll<Option<wire::PublishBatch>> {
-        let queue = &mut *self.queue.borrow_mut();
-        if queue.generation != generation {
+        if self.generation != generation {
             return Poll::Ready(None);
         }
-        let mut batch = wire::PublishBatch::default();
+        let Peer { queue, stream, filtered, .. } = self;
+        let is_due = stream.sent < queue.last_number() || stream.acked_interest != stream.interest;
+        let Some(acked_interest) = stream.interest.filter(|_| is_due && !stream.is_updating) else {
+            stream.waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        let dropped = queue.dropped.as_ref().filter(|_| stream.sent < queue.previous);
+        let new_buckets = std::mem::take(&mut stream.new_buckets).into_iter();
+        (stream.sent, stream.acked_interest) = (stream.sent.max(queue.previous), stream.interest);
+        let mut batch = wire::PublishBatch {
+            acked_interest,
+            epoch: self.epoch,
+            previous: stream.sent,
+            needs_ack: self.acks.is_awaited()
+                || queue.bytes > queue.bytes_max / DELAYED_ACK_DIVISOR,
+            dropped: dropped.map(|gaps| gaps.report_all(now)).unwrap_or_default(),
+            filtered: new_buckets.filter_map(|bucket| filtered.report(bucket, now)).collect(),
+            ..wire::PublishBatch::default()
+        };
+        let mut unsent = queue.messages.range((stream.sent - queue.previous) as usize..);
         let mut bytes = 0;
         while bytes < BATCH_BYTES
-            && let Some(publication) = queue.take_first()
+            && let Some((message, published_at)) = unsent.next()
         {
-            bytes += charged_bytes(&publication);
-            batch.publications.push(publication);
+            bytes += charged_bytes(message);
+            stream.sent += 1;
+            let is_replayed = stream.sent <= stream.replay_end;
+            let age_ms = if is_replayed { age_ms(*published_at, now) } else { 0 };
+            batch.publications.push(wire::Publication { age_ms, ..message.clone() });
         }
-        let ack = queue.pending_ack.take();
-        if batch.publications.is_empty() && ack.is_none() {
-            queue.waker = Some(cx.waker().clone());
-            return Poll::Pending;
-        }
-        if queue.messages.is_empty() && queue.dropped > 0 {
-            let (peer, dropped) = (self.id, std::mem::take(&mut queue.dropped));
-            tracing::warn!(peer = %format_args!("{peer:016x}"), dropped, "dropped pub/sub messages for a slow node");
-        }
-        queue.progress_at = Some(Instant::now());
-        batch.acked_interest = ack.unwrap_or_default();
         Poll::Ready(Some(batch))
     }
 }
@@ -243,95 +299,117 @@ impl Peer {
 mod tests {
     use super::*;
 
-    const QUEUE_BYTES_MAX: usize = 32 << 20;
+    const QUEUE_BYTES_MAX: usize = 1 << 20;
 
-    fn publication(channel: &str, payload: &str) -> wire::Publication {
-        let (channel, payload) = (channel.to_owned().into(), payload.to_owned().into());
-        wire::Publication { channel, payload, ..wire::Publication::default() }
+    fn new_peer() -> Peer {
+        Peer::new(7, QUEUE_BYTES_MAX, Gaps::default())
     }
 
-    fn change(kind: WireKind, name: &str, subscribed: bool) -> wire::Change {
-        wire::Change {
+    fn push(peer: &mut Peer, channel: &'static str, bytes: usize) {
+        let (channel, payload) = (channel.into(), vec![0; bytes].into());
+        peer.push(wire::Publication { channel, payload, ..Default::default() }, Instant::now());
+    }
+
+    fn update(peer: &mut Peer, complete: bool, changes: &[(WireKind, &'static str, bool)]) {
+        let change = |&(kind, name, subscribed): &(WireKind, &'static str, bool)| wire::Change {
             kind: kind.into(),
-            name: name.to_owned().into(),
+            name: name.into(),
             subscribed,
             subscriber_count: 1,
-        }
+        };
+        let number = peer.stream.interest.unwrap_or(0) + 1;
+        let changes = changes.iter().map(change).collect();
+        let interest = wire::Interest { number, complete, changes, acked_message: 0 };
+        peer.apply_interest(&interest, Instant::now());
     }
 
-    fn next_batch(peer: &Peer, generation: u64) -> Option<wire::PublishBatch> {
-        match peer.poll_batch(generation, &mut Context::from_waker(Waker::noop())) {
+    fn acknowledge(peer: &mut Peer, acked_message: u64) {
+        let interest = wire::Interest { complete: true, acked_message, ..Default::default() };
+        peer.apply_interest(&interest, Instant::now());
+    }
+
+    fn next_batch(peer: &mut Peer) -> Option<wire::PublishBatch> {
+        let cx = Context::from_waker(Waker::noop());
+        match peer.poll_batch(peer.generation(), Instant::now(), &cx) {
             Poll::Ready(batch) => batch,
-            Poll::Pending => Some(wire::PublishBatch::default()),
+            Poll::Pending => None,
         }
     }
 
     #[test]
-    fn peer_receives_everything_until_its_interest_is_known() {
-        let peer = Peer::new(7, QUEUE_BYTES_MAX);
-        let is_interested = |kind, channel: &str| peer.is_interested(kind, channel.as_bytes());
-        assert!(is_interested(Kind::Channel, "news"));
-        assert!(!is_interested(Kind::Shard, "news"), "it is in another shard");
-        let first = vec![change(WireKind::Channel, "a", true)];
-        peer.apply_interest(wire::Interest { number: 0, complete: false, changes: first });
-        assert!(is_interested(Kind::Channel, "news"));
-        let rest =
-            vec![change(WireKind::Pattern, "b*", true), change(WireKind::ShardChannel, "s", true)];
-        peer.apply_interest(wire::Interest { number: 3, complete: true, changes: rest });
-        assert!(is_interested(Kind::Channel, "a") && is_interested(Kind::Channel, "bee"));
-        assert!(!is_interested(Kind::Channel, "news") && !is_interested(Kind::Channel, "s"));
-        peer.is_same_shard.set(true);
-        assert!(is_interested(Kind::Shard, "s") && !is_interested(Kind::Shard, "bee"));
-        let unsubscribed = vec![change(WireKind::Channel, "a", false)];
-        peer.apply_interest(wire::Interest { number: 4, complete: true, changes: unsubscribed });
-        assert!(!is_interested(Kind::Channel, "a"));
-        peer.begin_stream();
-        assert!(is_interested(Kind::Channel, "news"), "a new stream starts without known interest");
-    }
-
-    #[test]
-    fn only_the_newest_stream_gets_messages_and_acks() {
-        let peer = Peer::new(7, QUEUE_BYTES_MAX);
-        let old = peer.begin_stream();
-        peer.apply_interest(wire::Interest { number: 5, complete: true, changes: Vec::new() });
-        assert_eq!(next_batch(&peer, old).map(|batch| batch.acked_interest), Some(5));
-        let new = peer.begin_stream();
-        peer.push(publication("a", "1"));
-        assert_eq!(next_batch(&peer, old), None);
-        let batch = next_batch(&peer, new).expect("the stream is open");
-        assert_eq!(batch.publications, [publication("a", "1")]);
-        assert_eq!(batch.acked_interest, 0);
+    fn peer_needs_everything_until_its_interest_is_known() {
+        let peer = &mut new_peer();
+        let counts = |peer: &Peer, kind| {
+            ["a", "bee", "s"].map(|channel| peer.receiver_count(kind, channel.as_bytes()))
+        };
+        update(peer, false, &[(WireKind::Channel, "a", true)]);
+        assert_eq!(counts(peer, Kind::Channel), [Some(0); 3]);
+        update(peer, true, &[(WireKind::Pattern, "b*", true), (WireKind::ShardChannel, "s", true)]);
+        assert_eq!(counts(peer, Kind::Channel), [Some(1), Some(1), None]);
+        assert_eq!(counts(peer, Kind::Shard), [None, None, Some(1)]);
+        update(peer, true, &[(WireKind::Channel, "a", false)]);
+        assert_eq!(counts(peer, Kind::Channel), [None, Some(1), None]);
+        peer.end_stream();
+        assert_eq!(counts(peer, Kind::Shard), [Some(0); 3]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn long_queue_is_congested_only_while_it_advances() {
-        let peer = Peer::new(7, QUEUE_BYTES_MAX);
-        let generation = peer.begin_stream();
-        let large = "x".repeat(QUEUE_BYTES_MAX / CONGESTED_DIVISOR / 2);
-        peer.push(publication("a", &large));
-        assert!(!peer.is_congested());
-        (0..2).for_each(|_| peer.push(publication("a", &large)));
-        assert!(peer.is_congested());
-        tokio::time::advance(STALL_TIMEOUT).await;
-        assert!(!peer.is_congested(), "a stalled node does not delay publishers");
-        next_batch(&peer, generation);
-        assert!(peer.is_congested());
-        next_batch(&peer, generation);
-        assert!(!peer.is_congested());
+    async fn next_stream_replays_unacknowledged_messages_with_their_age() {
+        let peer = &mut new_peer();
+        update(peer, true, &[]);
+        (0..3).for_each(|_| push(peer, "a", 1));
+        assert_eq!(next_batch(peer).unwrap().publications.len(), 3);
+        acknowledge(peer, 2);
+        peer.end_stream();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        // A message that this stream has not sent cannot be acknowledged.
+        acknowledge(peer, u64::MAX);
+        push(peer, "a", 1);
+        let cx = Context::from_waker(Waker::noop());
+        assert_eq!(peer.poll_batch(0, Instant::now(), &cx), Poll::Ready(None));
+        let batch = next_batch(peer).unwrap();
+        let ages: Vec<_> = batch.publications.iter().map(|it| it.age_ms).collect();
+        assert_eq!((batch.previous, ages, batch.dropped), (2, vec![990, 0], vec![]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_node_does_not_delay_publishers() {
+        let peer = &mut new_peer();
+        update(peer, true, &[]);
+        (0..2).for_each(|_| push(peer, "a", 1));
+        next_batch(peer);
+        assert!(!peer.tick(Instant::now()) && peer.advancing_bytes() > 0);
+        assert!(peer.tick(Instant::now() + STALL_TIMEOUT) && peer.advancing_bytes() == 0);
+        acknowledge(peer, 1);
+        assert!(peer.advancing_bytes() > 0);
     }
 
     #[test]
-    fn full_queue_drops_the_oldest_messages() {
-        let peer = Peer::new(7, QUEUE_BYTES_MAX);
-        let generation = peer.begin_stream();
-        let large = "x".repeat(QUEUE_BYTES_MAX / 2);
-        for channel in ["a", "b", "c"] {
-            peer.push(publication(channel, &large));
+    fn full_queue_reports_the_channels_of_the_messages_that_it_drops() {
+        let peer = &mut new_peer();
+        update(peer, true, &[]);
+        for (channel, bytes) in [("a", QUEUE_BYTES_MAX), ("b", 1), ("c", 2 * QUEUE_BYTES_MAX)] {
+            push(peer, channel, bytes);
         }
-        let batch = next_batch(&peer, generation).expect("the stream is open");
-        let channels: Vec<_> =
-            batch.publications.iter().map(|queued| &queued.channel[..]).collect();
-        assert_eq!(channels, [b"c"]);
-        assert_eq!(next_batch(&peer, generation), Some(wire::PublishBatch::default()));
+        let batch = next_batch(peer).unwrap();
+        let buckets: Vec<_> = batch.dropped.iter().map(|gap| gap.bucket).collect();
+        assert_eq!((batch.previous, batch.publications.len()), (1, 2));
+        assert_eq!(buckets, buckets_of_message(b"a", false));
+        assert_eq!(next_batch(peer), None);
+    }
+
+    #[test]
+    fn filtered_message_is_reported_before_the_next_of_its_channel() {
+        let peer = &mut new_peer();
+        update(peer, true, &[]);
+        for channel in [b"a", b"b"] {
+            peer.record_filtered(buckets_of_message(channel, false));
+        }
+        update(peer, false, &[(WireKind::Channel, "a", true)]);
+        push(peer, "a", 1);
+        assert_eq!(next_batch(peer), None);
+        update(peer, true, &[(WireKind::Channel, "c", true)]);
+        let [bucket, _] = buckets_of_name(Kind::Channel, b"a");
+        assert_eq!(next_batch(peer).unwrap().filtered, [wire::Gap { bucket, age_ms: 0 }]);
     }
 }

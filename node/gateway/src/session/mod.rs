@@ -26,7 +26,7 @@ use futures::future::LocalBoxFuture;
 use quoris_engine::{CommandError, Result};
 use quoris_resp::{RequestParser, Span, Writer};
 use quoris_shard_api::Transaction;
-use quoris_types::{LogIndex, size_class};
+use quoris_types::{LogIndex, RaftId, size_class};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -44,6 +44,7 @@ pub(crate) use self::standalone::{
 pub(crate) use self::subscriptions::{Confirmation, retained_name_bytes};
 pub use self::subscriptions::{Kind, Subscriptions};
 pub use self::tracking::{ClientTracking, Mode, Options};
+pub(crate) use self::transport::HoldReason;
 pub use self::transport::{CloseState, Transport};
 use crate::routing::Addressing;
 use crate::socket::Socket;
@@ -171,6 +172,8 @@ pub(crate) struct Waits {
     /// An entry that advances the shard's replicated clock was committed for this connection, so
     /// its next reads need no [`ConnectionState::Expiry`].
     pub(crate) time_committed: Cell<bool>,
+    /// The size and the node of the longest queue to which its latest input has published.
+    pub(crate) longest_relay_queue: Cell<Option<(usize, RaftId)>>,
 }
 
 /// A client's share of the totals and limits that [`Clients`](crate::Clients) maintains.

@@ -27,6 +27,23 @@ pub enum CloseState {
     Now,
 }
 
+/// The kind of command whose reply waits for other nodes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum HoldReason {
+    Publish,
+    Subscribe,
+}
+
+/// The holds on a connection's output for one reason. They are released in order.
+#[derive(Debug, Default)]
+struct Holds {
+    count: Cell<u32>,
+    /// The latest one also covers further output.
+    is_open: Cell<bool>,
+    /// The offset in the connection's output up to which it may be sent.
+    released: Cell<u64>,
+}
+
 /// Replies that have not been sent completely.
 #[derive(Debug, Default)]
 struct Output {
@@ -67,6 +84,32 @@ impl Output {
         }
     }
 
+    /// Like `poll_write`, but stops once `written` has reached `bytes_max`.
+    fn poll_write_prefix(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: &mut dyn Socket,
+        written: &mut u64,
+        bytes_max: u64,
+    ) -> Poll<io::Result<()>> {
+        while *written < bytes_max {
+            let first = self.sealed.front().map_or(&self.bytes[..], |buffer| buffer);
+            let end = first.len().min(self.sent + (bytes_max - *written) as usize);
+            if self.sent >= end {
+                let Some(buffer) = self.sealed.pop_front() else { break };
+                (self.sealed_bytes, self.sent) = (self.sealed_bytes - buffer.len(), 0);
+                continue;
+            }
+            let count = ready!(Pin::new(&mut *socket).poll_write(cx, &first[self.sent..end]))?;
+            if count == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            self.sent += count;
+            *written += count as u64;
+        }
+        Pin::new(socket).poll_flush(cx)
+    }
+
     /// Removes sent bytes, or the buffer would grow forever for a client that never fully catches
     /// up.
     fn compact(&mut self) {
@@ -86,7 +129,9 @@ pub struct Transport {
     write_blocked: Cell<bool>,
     /// A write has failed, so all further output is discarded.
     has_write_failed: Cell<bool>,
-    /// The flusher must not send the output yet.
+    /// By [`HoldReason`].
+    holds: [Holds; 2],
+    /// There is at least one hold.
     is_output_held: Cell<bool>,
     /// The connection task is waiting for [`Transport::wake_if_stalled`].
     stalled: Cell<bool>,
@@ -102,6 +147,7 @@ impl Transport {
             close_state: Cell::default(),
             write_blocked: Cell::new(false),
             has_write_failed: Cell::new(false),
+            holds: Default::default(),
             is_output_held: Cell::new(false),
             stalled: Cell::new(false),
             waker: RefCell::default(),
@@ -142,7 +188,8 @@ impl Transport {
     /// Returns the number of output bytes not yet written to the socket.
     pub fn output_bytes(&self) -> usize {
         let output = self.output.borrow();
-        output.sealed_bytes + output.bytes.len() - output.sent
+        // The buffer is taken while the client's own commands run.
+        (output.sealed_bytes + output.bytes.len()).saturating_sub(output.sent)
     }
 
     /// Starts a new output buffer behind the unsent output. A pipeline pauses according to the size
@@ -197,9 +244,51 @@ impl Transport {
         std::mem::take(&mut self.output.borrow_mut().bytes)
     }
 
-    /// Sets whether the output is kept back. The caller schedules a flush after releasing it.
-    pub fn hold_output(&self, is_held: bool) {
-        self.is_output_held.set(is_held);
+    /// Keeps back all output from now on. Returns `false` if an open hold already does. Otherwise the
+    /// caller must close and release the new hold.
+    pub(crate) fn begin_hold(&self, reason: HoldReason) -> bool {
+        let holds = &self.holds[reason as usize];
+        if holds.is_open.replace(true) {
+            return false;
+        }
+        if holds.count.replace(holds.count.get() + 1) == 0 {
+            holds.released.set(self.bytes_out.get());
+        }
+        self.is_output_held.set(true);
+        true
+    }
+
+    /// Closes the open hold, and returns the end offset of the output that it covers.
+    pub(crate) fn close_hold(&self, reason: HoldReason) -> u64 {
+        self.holds[reason as usize].is_open.set(false);
+        self.bytes_out.get() + self.output_bytes() as u64
+    }
+
+    /// Releases the oldest hold, which ends at offset `end`. The caller schedules a flush.
+    pub(crate) fn release_hold(&self, reason: HoldReason, end: u64) {
+        let holds = &self.holds[reason as usize];
+        holds.count.update(|count| count - 1);
+        holds.released.set(end);
+        self.is_output_held.set(self.holds.iter().any(|it| it.count.get() > 0));
+    }
+
+    /// Writes the output that no hold covers. After an error, the next ordinary write fails too.
+    #[cold]
+    pub(crate) fn send_released(&self, total_bytes_out: &Cell<u64>) {
+        let active = self.holds.iter().filter(|it| it.count.get() > 0);
+        let end = active.map(|it| it.released.get()).min().unwrap_or(0);
+        if self.has_write_failed.get() {
+            return self.discard_output();
+        }
+        let (waker, output) = (self.waker.borrow(), &mut *self.output.borrow_mut());
+        let cx = &mut Context::from_waker(waker.as_ref().unwrap_or(Waker::noop()));
+        let (mut written, bytes_max) = (0, end.saturating_sub(self.bytes_out.get()));
+        let poll =
+            output.poll_write_prefix(cx, &mut **self.socket.borrow_mut(), &mut written, bytes_max);
+        self.bytes_out.update(|bytes| bytes + written);
+        total_bytes_out.update(|bytes| bytes + written);
+        self.write_blocked.set(poll.is_pending());
+        output.compact();
     }
 
     pub(crate) fn is_output_held(&self) -> bool {

@@ -38,9 +38,6 @@ fn publish(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) 
         // The messages of a node outside the cluster reach none of its subscribers.
         cx.gateway.check_membership()?;
     }
-    if !cx.session.in_exec.get() && cx.gateway.pubsub.is_congested(kind, &args[1]) {
-        return publish_and_wait(cx, kind, args);
-    }
     // Inside `EXEC` this reply is an array element, so no message may be written after it.
     // `CLIENT REPLY` would suppress such a message together with the reply.
     let appends_messages =
@@ -48,23 +45,9 @@ fn publish(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) 
     let mut messages = Vec::new();
     let publisher =
         appends_messages.then_some(Publisher { id: cx.session.id, messages: &mut messages });
-    let receivers = cx.gateway.pubsub.publish(kind, &args[1], &args[2], publisher);
-    reply.count(receivers + cx.gateway.pubsub.remote_receiver_count(cx.session, kind, &args[1]));
+    reply.count(cx.gateway.pubsub.publish(cx.session, kind, (&args[1], &args[2]), publisher));
     // As in Redis 7.2 and later, a client that publishes to itself gets the reply before the
     // message.
     reply.raw(&messages);
     Ok(Outcome::Done)
-}
-
-/// Publishes a message, and delays the reply until the congestion has ended.
-fn publish_and_wait(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>) -> Result<Outcome> {
-    let (channel, payload) = (args[1].to_vec(), args[2].to_vec());
-    cx.defer(async move |cx| {
-        let pubsub = &cx.gateway.pubsub;
-        let receivers = pubsub.publish(kind, &channel, &payload, None)
-            + pubsub.remote_receiver_count(cx.session, kind, &channel);
-        drop(payload);
-        pubsub.wait_while_congested(kind, &channel).await;
-        cx.reply(|reply| reply.count(receivers))
-    })
 }

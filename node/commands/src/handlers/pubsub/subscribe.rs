@@ -83,19 +83,8 @@ fn subscribe(
     }
     cx.gateway.clients.admit_client_state(cx.session, &args)?;
     let names: Vec<Rc<[u8]>> = args.from(1).map(Rc::from).collect();
-    let hub = &cx.gateway.pubsub.hub;
-    // Inside `EXEC` the command cannot wait for other nodes to acknowledge the subscription.
-    let pending = if cx.session.in_exec.get() { None } else { hub.announce(kind, &names) };
-    hub.subscribe(cx.session, kind, &names, reply);
-    let Some(announcement) = pending else { return Ok(Outcome::Pushed) };
-    // Only the confirmations wait. Some clients cause a message without having read them.
-    cx.session.transport.hold_output(true);
-    cx.defer(async move |cx| {
-        announcement.wait_for_acks().await;
-        cx.session.transport.hold_output(false);
-        // The confirmations are push messages, and the reply is empty.
-        cx.reply(|_| {})
-    })
+    cx.gateway.pubsub.hub.subscribe(cx.session, kind, &names, reply);
+    Ok(Outcome::Pushed)
 }
 
 fn unsubscribe(
@@ -107,5 +96,9 @@ fn unsubscribe(
     let names: Vec<&[u8]> = args.from(1).collect();
     let names = Some(&names[..]).filter(|names| !names.is_empty());
     cx.gateway.pubsub.hub.unsubscribe(cx.session, kind, names, reply);
+    if cx.session.is_standalone() {
+        // The other gateways must stop counting it.
+        cx.gateway.pubsub.hub.hold_until_announced(cx.session);
+    }
     Ok(Outcome::Pushed)
 }

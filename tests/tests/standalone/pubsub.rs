@@ -1,0 +1,92 @@
+//! Pub/sub between gateways: a subscriber gets every message, or is disconnected.
+
+use std::time::Duration;
+
+use quoris_tests::wait;
+use tokio::time::Instant;
+
+use super::{Client, Shard};
+
+/// Subscribes on the follower, and waits until `publisher` counts the subscription.
+fn subscribe(shard: &Shard, publisher: &mut Client, channel: &str) -> Client {
+    let mut subscriber = shard.connect();
+    subscriber.call(&format!("SUBSCRIBE {channel}"));
+    publisher.wait_for(&format!("PUBSUB NUMSUB {channel}"), &format!("[{channel} 1]"));
+    subscriber
+}
+
+/// On a slow machine a wait for an acknowledgment can time out, so the attempts may be repeated.
+#[test]
+fn replies_wait_for_other_gateways_but_commands_do_not() {
+    let shard = Shard::start(&[]);
+    let mut publisher = shard.connect_to(shard.leader);
+    let mut subscriber = subscribe(&shard, &mut publisher, "news");
+
+    shard.cluster.nodes[shard.gateway].signal("-STOP");
+    let started_at = Instant::now();
+    let replies = publisher.call("PUBLISH news 1; MULTI; PUBLISH news 2; EXEC; QUIT");
+    assert_eq!(replies, "1; OK; QUEUED; [1]; OK");
+    assert!(started_at.elapsed() >= Duration::from_millis(250));
+    publisher.assert_closed();
+    shard.cluster.nodes[shard.gateway].signal("-CONT");
+    assert_eq!(subscriber.read(2), "[message news 1]; [message news 2]");
+
+    let mut publishers = [0, 1, 2].map(|node| shard.connect_to(node));
+    let expected: Vec<_> = (0..100).map(|n| format!("[message news {n}]")).collect();
+    wait::until("the messages of all gateways arrive in order", || {
+        (0..100).for_each(|n| drop(publishers[n % 3].call(&format!("PUBLISH news {n}"))));
+        (subscriber.read(100) == expected.join("; ")).then_some(())
+    });
+
+    // Replies are released in parts while the pipeline continues.
+    let (publisher, filler) = (&mut publishers[shard.leader], "x".repeat(3000));
+    let pipeline = vec![format!("PUBLISH news 0; ECHO {filler}"); 1000].join("; ");
+    assert_eq!(publisher.call(&pipeline), vec![format!("1; {filler}"); 1000].join("; "));
+
+    let mut second = shard.connect();
+    let steps = [("SUBSCRIBE news", 2), ("UNSUBSCRIBE", 1), ("SUBSCRIBE news", 2), ("RESET", 1)];
+    wait::until("each change is counted once it is confirmed", || {
+        let are_counted = steps.map(|(command, count)| {
+            second.call(command);
+            publisher.call("PUBSUB NUMSUB news") == format!("[news {count}]")
+        });
+        (are_counted == [true; 4]).then_some(())
+    });
+    assert_eq!(publisher.call("EVAL \"return redis.call('PUBLISH', 'news', 0)\" 0"), "1");
+}
+
+#[test]
+fn broken_stream_is_replayed_or_closes_the_subscribers_with_a_gap() {
+    let shard = Shard::start(&["--cluster-node-timeout", "10000"]);
+    let mut publisher = shard.connect_to(shard.leader);
+    let [mut news, mut bulk] = ["news", "bulk"].map(|it| subscribe(&shard, &mut publisher, it));
+    shard.proxies[shard.gateway].set_blocked(true);
+    publisher.wait_for("PUBSUB NUMSUB news", "[news 0]");
+    let megabyte = "x".repeat(1 << 20);
+    for channel in ["bulk"].into_iter().chain(["unused"; 34]) {
+        publisher.0.call(&["PUBLISH", channel, &megabyte]).expect("the server replies");
+    }
+    let mut late = shard.connect();
+    late.call("SUBSCRIBE late");
+    publisher.call("PUBLISH news 1; PUBLISH late 2; PUBLISH news 3");
+    shard.proxies[shard.gateway].set_blocked(false);
+    assert_eq!(news.read(2), "[message news 1]; [message news 3]");
+    assert_eq!(late.read(1), "[message late 2]");
+    bulk.assert_closed();
+}
+
+#[test]
+fn subscriber_outlives_a_dead_peer_but_is_closed_when_cut_off_from_a_live_one() {
+    /// Longer than the grace period, which is three node timeouts.
+    const DOWNTIME: Duration = Duration::from_secs(7);
+    let mut shard = Shard::start(&[]);
+    let mut publisher = shard.connect_to(shard.leader);
+    let mut subscriber = subscribe(&shard, &mut publisher, "news");
+    shard.cluster.nodes[3 - shard.leader - shard.gateway].kill();
+    let killed_at = Instant::now();
+    wait::until("the grace period has passed", || (killed_at.elapsed() > DOWNTIME).then_some(()));
+    publisher.call("PUBLISH news 1");
+    assert_eq!(subscriber.read(1), "[message news 1]");
+    shard.proxies[shard.gateway].set_blocked(true);
+    subscriber.assert_closed();
+}
