@@ -16,7 +16,6 @@ use quoris_engine::{Args, CommandError, ReadParams, Result};
 use quoris_env::Clock;
 use quoris_resp::{Limits, Writer};
 use quoris_shard_api::{CommandInfo, ShardService, UnblockReason};
-use quoris_topology::NodeId;
 use tokio::time::Instant;
 
 use crate::acl::{Acl, AclParts};
@@ -61,8 +60,6 @@ pub struct Gateway {
     pub forwarder: Rc<Forwarder>,
     /// On the leader, the streams of gateways by session.
     pub(crate) inbound_streams: RefCell<BTreeMap<u64, Rc<InboundStream>>>,
-    /// The gateway that the Sentinel port reports as the master, once one has been ready.
-    pub(crate) sentinel_master: Cell<Option<NodeId>>,
     pub acl: Acl,
     pub pubsub: Rc<PubSub>,
     pub notifications: Notifications,
@@ -233,7 +230,6 @@ impl Gateway {
                 ),
                 forwarder,
                 inbound_streams: RefCell::default(),
-                sentinel_master: Cell::default(),
                 config,
                 registry,
                 service,

@@ -18,6 +18,7 @@ mod pipelines;
 mod pubsub;
 mod scope;
 mod sentinel;
+mod settings;
 mod shards;
 
 use std::net::SocketAddr;
