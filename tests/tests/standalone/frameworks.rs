@@ -21,7 +21,8 @@ use super::colocation::{colocate, migrate_to_next_shard, slot_of};
 use super::sentinel::{master_of, start_sentinels};
 use super::{ARGUMENTS, Client, shards};
 
-const FRAMEWORKS: [&str; 6] = ["bullmq", "celery", "django", "rq", "seaweedfs", "sidekiq"];
+const FRAMEWORKS: [&str; 7] =
+    ["bullmq", "celery", "channels", "django", "rq", "seaweedfs", "sidekiq"];
 
 struct Programs {
     running: Vec<(&'static str, Program)>,
@@ -244,7 +245,9 @@ fn frameworks_continue_behind_haproxy_after_each_gateway_fails() {
         return;
     }
     let Balanced { mut cluster, port, admin_ports, haproxy: _haproxy } = start_behind_haproxy(1);
-    let mut programs = Programs::start(&FRAMEWORKS, ("plain", port), 5);
+    // Channels needs all of its connections on one gateway.
+    let names: Vec<_> = FRAMEWORKS.into_iter().filter(|name| *name != "channels").collect();
+    let mut programs = Programs::start(&names, ("plain", port), 5);
     for (node, admin_port) in admin_ports.into_iter().enumerate() {
         cluster.nodes[node].kill();
         programs.wait_for_progress();

@@ -5,25 +5,21 @@ use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::{Args, CommandError};
 use quoris_forwarding::gateway::UnitKind;
 use quoris_resp::{Writer, encode_command};
-use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
+use quoris_shard_api::{ItemKind, Request, Transaction};
 
 use super::run::{Runner, StepResult};
 use crate::registry::{CommandEntry, Pipelining};
-use crate::session::{ConnectionState, Kind, apply_reply_mode};
+use crate::session::{ConnectionState, apply_reply_mode};
 
 impl Runner<'_> {
     /// Whether a node command may join the batch that holds the connection's writes.
-    pub(super) fn may_follow_batch(&self, entry: &CommandEntry, args: &Args<'_>) -> bool {
+    pub(super) fn may_follow_batch(&self, entry: &CommandEntry) -> bool {
         let is_eligible = match entry.pipelining {
             _ if self.session.proxy().is_some() => false,
             Pipelining::Barrier => false,
             // `MONITOR` must show commands in order.
             Pipelining::AtDispatch => !self.gateway.instruments.is_monitored(),
-            Pipelining::AtDelivery => true,
-            Pipelining::AfterCommit => {
-                let kind = if entry.keys == Keys::None { Kind::Channel } else { Kind::Shard };
-                !self.gateway.pubsub.is_congested(kind, &args[1])
-            }
+            Pipelining::AtDelivery | Pipelining::AfterCommit => true,
         };
         is_eligible && !self.is_batch_full()
     }

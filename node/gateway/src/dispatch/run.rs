@@ -494,7 +494,7 @@ impl<'a> Runner<'a> {
             self.session.transaction.replace(Some(Box::default()));
             return StepResult::Next;
         }
-        if self.has_joined_batch && !self.may_follow_batch(entry, &args) {
+        if self.has_joined_batch && !self.may_follow_batch(entry) {
             return StepResult::ParkAndRetry(ConnectionState::Batch);
         }
         let deletes_keys = entry.deletes_keys();
