@@ -190,7 +190,7 @@ fn parse_condition_and_elements<T: ElementSyntax>(
     const TWO_CONDITIONS: CommandError =
         CommandError::fixed("ERR Multiple condition flags specified");
     let [missing, repeated, incomplete] = T::EXPIRE_KEYWORD_ERRORS;
-    let (mut condition, mut element_args) = (None, None);
+    let (mut condition, mut element_args, mut has_conflict) = (None, None, false);
     let mut parser = args.options(3);
     while parser.has_more() {
         if parser.accept(T::KEYWORD) {
@@ -204,12 +204,11 @@ fn parse_condition_and_elements<T: ElementSyntax>(
         } else {
             let arg = parser.value()?;
             let found = Condition::parse(arg).ok_or_else(|| unknown_argument(arg))?;
-            if condition.replace(found).is_some_and(|previous| previous != found) {
-                return Err(TWO_CONDITIONS);
-            }
+            has_conflict |= condition.replace(found).is_some_and(|previous| previous != found);
         }
     }
-    Ok((condition, element_args.ok_or(missing)?))
+    let element_args = element_args.ok_or(missing)?;
+    if has_conflict { Err(TWO_CONDITIONS) } else { Ok((condition, element_args)) }
 }
 
 /// Sets the expiration time of elements and replies with a status code for each. A time in the
