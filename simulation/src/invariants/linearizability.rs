@@ -100,19 +100,23 @@ impl Step {
 /// A bit set of the steps that have been linearized.
 type Linearized = Vec<u64>;
 /// Search states that have already been explored.
-type Visited = BTreeSet<(Linearized, Register)>;
+type Visited = BTreeSet<(Linearized, Register, bool)>;
 
 fn is_linearizable(steps: &[Step]) -> bool {
     let mut linearized: Linearized = vec![0; steps.len().div_ceil(64)];
-    search(steps, &mut linearized, Register::default(), &mut Visited::default())
+    search(steps, &mut linearized, Register::default(), true, &mut Visited::default())
 }
 
 /// Returns whether the steps that are not yet in `linearized` can be ordered, starting from
 /// `state`. Tries each step that may come next and backtracks if the model rejects the rest.
+///
+/// `may_overwrite` is false after an uncertain step. If a write followed, that step could be
+/// omitted, and trying every subset of such steps would take exponential time.
 fn search(
     steps: &[Step],
     linearized: &mut Linearized,
     state: Register,
+    may_overwrite: bool,
     visited: &mut Visited,
 ) -> bool {
     let is_pending = |index: &usize| linearized[index / 64] & (1 << (index % 64)) == 0;
@@ -120,16 +124,20 @@ fn search(
     if remaining.iter().all(|index| !steps[*index].is_certain) {
         return true;
     }
-    if !visited.insert((linearized.clone(), state)) {
+    if !visited.insert((linearized.clone(), state, may_overwrite)) {
         return false;
     }
     // The next step must have been called before the earliest remaining return.
     let first_return =
         remaining.iter().map(|index| steps[*index].returned_at).min().unwrap_or(u64::MAX);
     for index in remaining.into_iter().filter(|index| steps[*index].called_at < first_return) {
-        let Some(next) = steps[index].effect.apply(state) else { continue };
+        let Step { effect, is_certain, .. } = steps[index];
+        let Some(next) = effect.apply(state) else { continue };
+        if !may_overwrite && matches!(effect, Effect::Write(_)) || !is_certain && next == state {
+            continue;
+        }
         linearized[index / 64] |= 1 << (index % 64);
-        let found = search(steps, linearized, next, visited);
+        let found = search(steps, linearized, next, is_certain, visited);
         linearized[index / 64] &= !(1 << (index % 64));
         if found {
             return true;
@@ -175,6 +183,17 @@ mod tests {
     #[test]
     fn detects_stale_read() {
         assert!(check(&[write(1, 2, 1), write(3, 4, 2), read(5, 6, Some(1))]).is_err());
+    }
+
+    #[test]
+    fn detects_stale_read_after_many_unknown_writes() {
+        let unknown = |value| operation(0, u64::MAX, Invocation::Write(value), Completion::Unknown);
+        let history_with = |seen| -> Vec<_> {
+            let certain = [write(1, 2, 1), write(3, 4, 2), read(5, 6, Some(seen))];
+            (100..200).map(unknown).chain(certain).collect()
+        };
+        assert!(check(&history_with(1)).is_err());
+        assert!(check(&history_with(150)).is_ok());
     }
 
     #[test]
