@@ -76,6 +76,9 @@ fn check_statistics(cluster: &Cluster) {
     }
     let local = query_text(cluster.nodes[0].address(), "INFO commandstats");
     assert!(local.contains("cmdstat_echo:calls=1,"), "{local}");
+    clients[0].call("MULTI; INCR a; PUBLISH news hello; EXEC");
+    let line = std::iter::repeat_with(|| monitor.read(1)).find(|it| it.contains("news")).unwrap();
+    assert!(line.ends_with(r#"] "PUBLISH" "news" "hello""#), "{line}");
 }
 
 fn check_logs(cluster: &Cluster) {

@@ -7,7 +7,9 @@ pub const REDACTED: &[u8] = b"(redacted)";
 
 /// Returns a command's arguments with secrets replaced, for `MONITOR` and the command logs.
 pub fn redacted<'a>(args: &Args<'a>) -> Vec<&'a [u8]> {
-    let mut shown_args: Vec<&[u8]> = args.from(0).collect();
+    // In a forwarded transaction, this internal command wraps the client's `PUBLISH`.
+    let first = usize::from(args.get(0) == b"quoris.publish");
+    let mut shown_args: Vec<&[u8]> = args.from(first).collect();
     for index in secret_indexes(&shown_args) {
         shown_args[index] = REDACTED;
     }
