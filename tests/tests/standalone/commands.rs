@@ -44,6 +44,7 @@ fn acls_apply_to_commands_scripts_and_blocked_clients() {
     for denied in ["'SET', 'other', 2", "'SET', 'shared', 2"] {
         assert!(client.call(&call(denied)).contains("ACL failure in script"), "{denied}");
     }
+    assert!(admin.call("ACL LOG").contains("reason key context lua object shared"));
     client.send("BLPOP app:list 0");
     shard.wait_for_field("blocked_clients", 1);
     assert_eq!(admin.call("ACL SETUSER app resetkeys ~new:*"), "OK");

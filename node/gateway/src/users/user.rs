@@ -129,7 +129,8 @@ impl User {
         let rules = if rules.is_empty() { b"+@all ~* &*" } else { rules };
         let user = User::new(name, context);
         let user = user.with_rules(rules.split(|byte| *byte == b' '), context).unwrap_or(user);
-        User { script_permissions: Rc::clone(&user.own_permissions), ..user }
+        let permissions = Rc::clone(&user.own_permissions);
+        User { script_permissions: Rc::clone(&permissions), permissions, ..user }
     }
 
     /// Returns a copy with all `rules` applied. A selector may span several arguments.
