@@ -430,6 +430,14 @@ impl Gateway {
         }
     }
 
+    /// Whether a client watches keys, on this node or through its proxy.
+    pub fn is_watching(&self, session: &Session) -> bool {
+        match session.standalone() {
+            Some(client) => client.borrow().watch().is_some(),
+            None => self.service.watch_status(session.id).is_some(),
+        }
+    }
+
     /// Unblocks a client without serving it; see [`Blocking::unblock`](quoris_shard_api::Blocking::unblock).
     pub fn unblock(&self, session: &Session, reason: UnblockReason) -> bool {
         match session.standalone() {

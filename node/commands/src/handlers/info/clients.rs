@@ -25,7 +25,7 @@ fields! { FIELDS:
     "tracking_clients" => |cx| count_clients(cx.gateway, |session| session.tracking.borrow().is_some()),
     "pubsub_clients" => |cx| count_clients(cx.gateway, Session::is_subscriber),
     "blocked_clients" => |cx| count_clients(cx.gateway, |session| session.state().counts_as_blocked()),
-    "watching_clients" => |cx| count_clients(cx.gateway, |session| cx.gateway.service.watch_status(session.id).is_some()),
+    "watching_clients" => |cx| count_clients(cx.gateway, |session| cx.gateway.is_watching(session)),
     "clients_in_timeout_table" => |cx| cx.server.service.blocking_stats().clients_with_timeout,
     "total_watched_keys" => |cx| cx.server.service.watched_key_count(),
     "total_blocking_keys" => |cx| cx.server.service.blocking_stats().keys,
