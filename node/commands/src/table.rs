@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
 use quoris_engine::{Args, Engine, Result};
-use quoris_gateway::registry::Registry;
+use quoris_gateway::registry::{Merge, Registry};
 use quoris_gateway::session::Session;
 use quoris_gateway::{NodeCommands, Outcome, node_error};
 use quoris_resp::Writer;
@@ -108,6 +108,21 @@ impl NodeCommands for Server {
             }
             _ => handler.run(cx, args, reply),
         }
+    }
+
+    fn run_on_all_nodes<'a>(
+        self: Rc<Self>,
+        command_index: u16,
+        merge: Merge,
+        session: &'a Rc<Session>,
+        args: Args<'a>,
+        output: &'a mut Vec<u8>,
+    ) -> LocalBoxFuture<'a, Result<Outcome>> {
+        let handler = self.handlers[usize::from(command_index)].expect("the command has a handler");
+        Box::pin(async move {
+            let mut cx = NodeCx { server: &self, gateway: &self.gateway, session };
+            all_nodes::run_queued(&mut cx, command_index, (handler, merge), args, output).await
+        })
     }
 
     fn prepare_for_exec(

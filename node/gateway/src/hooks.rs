@@ -6,6 +6,7 @@ use futures::future::LocalBoxFuture;
 use quoris_engine::{Args, Result};
 use quoris_resp::Writer;
 
+use crate::registry::Merge;
 use crate::session::{Kind, Session};
 
 /// The result of a node command's handler.
@@ -39,6 +40,17 @@ pub trait NodeCommands {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result<Outcome>;
+
+    /// Runs a command of a transaction on all nodes, and appends its reply unless it fails. The outcome
+    /// is `Done` or `Close`.
+    fn run_on_all_nodes<'a>(
+        self: Rc<Self>,
+        command_index: u16,
+        merge: Merge,
+        session: &'a Rc<Session>,
+        args: Args<'a>,
+        output: &'a mut Vec<u8>,
+    ) -> LocalBoxFuture<'a, Result<Outcome>>;
 
     /// A standalone client queues this command, which cannot wait for other nodes inside `EXEC`.
     /// Returns a future that fetches what it needs from them, and sends no reply.

@@ -97,6 +97,10 @@ fn check_logs(cluster: &Cluster) {
     assert_eq!(values, ["2", "1", "0"], "{log}");
     for client in &mut clients {
         assert_eq!(client.call("COMMANDLOG LEN large-request"), "3");
+        for other in ["SELECT 0", "SET b 0"] {
+            let commands = format!("MULTI; COMMANDLOG LEN large-request; {other}; EXEC; PING");
+            assert_eq!(client.call(&commands), "OK; QUEUED; QUEUED; [3 OK]; PONG");
+        }
         assert_eq!(client.call("ACL LOG").matches("username nobody").count(), 3);
     }
     assert_eq!(clients[0].call("ACL LOG RESET; ACL LOG"), "OK; []");
@@ -123,8 +127,8 @@ fn check_clients(cluster: &Cluster) {
     let mut clients = connect_to_each(cluster);
     clients.iter_mut().for_each(|client| client.wait_for("AUTH app secret", "OK"));
     assert_eq!(
-        admin.call("MULTI; CLIENT KILL USER app; EXEC"),
-        "OK; QUEUED; [ERR This command cannot be part of a transaction]"
+        admin.call("MULTI; CLIENT KILL USER app; PUBLISH news hello; EXEC"),
+        "OK; QUEUED; QUEUED; [ERR This command cannot be part of a transaction 0]"
     );
     assert_eq!(clients[1].call("CLIENT KILL USER app SKIPME no"), "3");
     clients.iter_mut().for_each(Client::assert_closed);

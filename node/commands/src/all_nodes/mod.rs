@@ -32,6 +32,47 @@ pub(crate) fn run(
     if cx.session.in_exec.get() {
         return Err(node_error::NOT_IN_EXEC);
     }
+    let local = run_locally(cx, command_index, handler, args)?;
+    cx.defer(async move |cx| {
+        let closes = local.closes;
+        let result = local.complete(cx.gateway, merge).await;
+        if closes {
+            cx.session.transport.close_after_reply();
+        }
+        let reply = result?;
+        cx.reply(|writer| write_reply(&reply, writer))
+    })
+}
+
+/// Like [`run`], for a command of a transaction. Appends its reply to `output`.
+pub(crate) async fn run_queued(
+    cx: &mut NodeCx<'_>,
+    command_index: u16,
+    (handler, merge): (AnyHandler, Merge),
+    args: Args<'_>,
+    output: &mut Vec<u8>,
+) -> Result<Outcome> {
+    let local = run_locally(cx, command_index, handler, args)?;
+    let closes = local.closes;
+    let reply = local.complete(cx.gateway, merge).await?;
+    write_reply(&reply, &mut Writer::new(output, cx.session.options.protocol.get()));
+    Ok(if closes { Outcome::Close } else { Outcome::Done })
+}
+
+/// A command that has run on the gateway only.
+struct LocalRun {
+    request: Vec<u8>,
+    reply: Reply,
+    /// It closes its own client.
+    closes: bool,
+}
+
+fn run_locally(
+    cx: &mut NodeCx<'_>,
+    command_index: u16,
+    handler: AnyHandler,
+    args: Args<'_>,
+) -> Result<LocalRun> {
     let mut output = Vec::new();
     let mut writer =
         Writer::new(&mut output, Protocol::Resp3).with_limit(reply_bytes_max(cx.gateway));
@@ -40,7 +81,7 @@ pub(crate) fn run(
         Outcome::Close => true,
         _ => unreachable!("a command for all nodes replies at once"),
     };
-    let (false, Ok(Some((local, _)))) = (writer.is_truncated(), Reply::parse(&output)) else {
+    let (false, Ok(Some((reply, _)))) = (writer.is_truncated(), Reply::parse(&output)) else {
         return Err(error::REPLY_TOO_LARGE);
     };
     // `rename-command` can differ between nodes.
@@ -48,20 +89,22 @@ pub(crate) fn run(
     let mut arguments: Vec<_> = args.from(0).collect();
     arguments[0] = entry.container.unwrap_or(entry.command.spec.name).as_bytes();
     encode_command(&mut request, arguments.into_iter());
-    cx.defer(async move |cx| {
-        let (cluster, spans) = (&cx.gateway.cluster, parse_spans(&request));
+    Ok(LocalRun { request, reply, closes })
+}
+
+impl LocalRun {
+    /// Runs it on the other nodes, and returns the merged reply.
+    async fn complete(self, gateway: &Gateway, merge: Merge) -> Result<Reply> {
+        let LocalRun { request, reply, .. } = self;
+        let (cluster, spans) = (&gateway.cluster, parse_spans(&request));
         let args = Args::new(&request, &spans);
         let mut results = match merge.required {
-            Required::AllUntil(is_conclusive) if is_conclusive(&args, &local) => Results::default(),
-            required => run_on_peers(cx.gateway, &args, required).await,
+            Required::AllUntil(is_conclusive) if is_conclusive(&args, &reply) => Results::default(),
+            required => run_on_peers(gateway, &args, required).await,
         };
-        results.replies.push((cluster.view.local_id(), local));
-        if closes {
-            cx.session.transport.close_after_reply();
-        }
-        let reply = results.merge(cluster, merge, &args)?;
-        cx.reply(|writer| write_reply(&reply, writer))
-    })
+        results.replies.push((cluster.view.local_id(), reply));
+        results.merge(cluster, merge, &args)
+    }
 }
 
 /// One node's share of the memory for a reply.

@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 
+use bytes::Bytes;
 use quoris_engine::{Args, Run};
 use quoris_forwarding::gateway::{Client, Effect, ForwardedTransaction, Part, UnitKind};
 use quoris_resp::{encode_command, parse_i64};
@@ -12,6 +13,7 @@ use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
 
 use super::run::{Runner, StepResult};
 use crate::chunk::ParsedCommand;
+use crate::forwarding::{awaits_all_nodes, defer_completion};
 use crate::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::session::ConnectionState;
@@ -207,7 +209,7 @@ impl Runner<'_> {
             return self.reject(entry, &node_error::TOO_LARGE_TO_FORWARD, output);
         }
         let transaction = self.session.transaction.take().expect("the transaction is still queued");
-        if is_local {
+        if is_local && !awaits_all_nodes(self.gateway, self.session, &transaction) {
             self.count_call(entry);
             return self.start_read_only(transaction, entry, args, output);
         }
@@ -215,6 +217,14 @@ impl Runner<'_> {
             .requests()
             .map(|(kind, it)| self.part_of(&transaction, kind, &it))
             .collect();
+        if is_local {
+            self.count_call(entry);
+            self.gateway.instruments.monitor_exec(self.session, entry, *args);
+            defer_completion(self.gateway, self.session, (*transaction, parts), Bytes::new());
+            return StepResult::ParkAfter(ConnectionState::AsyncCommand {
+                completes_after_eof: true,
+            });
+        }
         let mut commands = Vec::new();
         let command_count = self.encode_transaction((&transaction, &parts), args, &mut commands);
         let has_local_parts = parts.iter().any(|part| !matches!(part, Part::Leader));

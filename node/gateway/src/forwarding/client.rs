@@ -3,11 +3,13 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quoris_engine::error::REPLY_TOO_LARGE;
+use quoris_engine::spec::Group;
 use quoris_engine::{Args, CommandError};
 use quoris_forwarding::gateway::{Effect, Failure, Part, Status};
 use quoris_resp::{Writer, split_reply};
-use quoris_shard_api::{Client as _, Transaction, parse_spans};
+use quoris_shard_api::{Client as _, ItemKind, Request, Transaction, parse_spans};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -16,9 +18,10 @@ use super::route::ClientView;
 use crate::clients::LARGE_OUTPUT_BYTES;
 use crate::command_timer::CommandTimer;
 use crate::gateway::Gateway;
+use crate::hooks::Outcome;
 use crate::node_error;
 use crate::observe::ExecutedCommand;
-use crate::registry::{CommandEntry, Pipelining};
+use crate::registry::{CommandEntry, Pipelining, Scope};
 use crate::session::{ConnectionState, Kind, ReplyMode, Session, apply_reply_mode};
 
 /// Polls a client until it has no effect left, and parks its connection accordingly.
@@ -88,6 +91,12 @@ fn apply(gateway: &Rc<Gateway>, session: &Rc<Session>, effect: Effect) {
                 gateway.after_command(&ExecutedCommand { session, entry, args, db, duration });
             });
         }
+        Effect::Complete(parts, bytes)
+            if elements_of(&bytes).is_some() && awaits_all_nodes(gateway, session, &parts.0) =>
+        {
+            // Such a transaction ends its pipeline, so `Finished` follows.
+            defer_completion(gateway, session, *parts, bytes);
+        }
         Effect::Complete(parts, bytes) => reply(gateway, session, bytes.len(), |output| {
             complete_transaction(gateway, session, &parts, &bytes, output);
         }),
@@ -96,6 +105,11 @@ fn apply(gateway: &Rc<Gateway>, session: &Rc<Session>, effect: Effect) {
             reserve_reply(gateway, session, used_bytes, estimated_bytes);
             // The connection's task does not run between two parts.
             gateway.clients.update_client_memory(session);
+        }
+        Effect::Finished if session.async_command.borrow().is_some() => {
+            session.state.set(ConnectionState::AsyncCommand { completes_after_eof: true });
+            gateway.clients.flusher.mark_dirty(session);
+            session.transport.wake();
         }
         Effect::Finished => {
             session.state.set(ConnectionState::Ready);
@@ -158,35 +172,116 @@ fn complete_transaction(
     reply: &[u8],
     output: &mut Vec<u8>,
 ) {
-    let header_end = reply.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-    if !matches!(reply, [b'*', b'0'..=b'9', ..]) {
-        // The transaction was aborted.
-        return output.extend_from_slice(reply);
-    }
-    let mut elements = &reply[header_end..];
+    let Some(mut elements) = elements_of(reply) else { return output.extend_from_slice(reply) };
     Writer::new(output, session.options.protocol.get()).array(parts.len());
     session.in_exec.set(true);
     for ((_, request), part) in queued.requests().zip(parts) {
-        let entry = gateway.registry.entry(request.command_index);
-        let mut element = &[][..];
-        if matches!(part, Part::Leader | Part::Publish) {
-            (element, elements) = split_reply(elements).unwrap_or_default();
+        elements = complete_part(gateway, session, (&request, part), elements, output);
+    }
+    session.leave_exec();
+}
+
+/// Returns the elements of the reply to `EXEC`, or `None` if the transaction was aborted.
+fn elements_of(reply: &[u8]) -> Option<&[u8]> {
+    let header_end = reply.iter().position(|byte| *byte == b'\n')? + 1;
+    reply.get(header_end..).filter(|_| matches!(reply, [b'*', b'0'..=b'9', ..]))
+}
+
+/// Appends the reply to a queued command, and returns the rest of the leader's `elements`.
+fn complete_part<'a>(
+    gateway: &Gateway,
+    session: &Rc<Session>,
+    (request, part): (&Request<'_>, &Part),
+    mut elements: &'a [u8],
+    output: &mut Vec<u8>,
+) -> &'a [u8] {
+    let entry = gateway.registry.entry(request.command_index);
+    let mut element = &[][..];
+    if matches!(part, Part::Leader | Part::Publish) {
+        (element, elements) = split_reply(elements).unwrap_or_default();
+    }
+    let mut writer = Writer::new(output, session.options.protocol.get());
+    match part {
+        Part::Publish if element.starts_with(b"+") => {
+            let is_sharded = entry.command.spec.name == "spublish";
+            let kind = if is_sharded { Kind::Shard } else { Kind::Channel };
+            writer.count(gateway.pubsub.receiver_count(session, kind, &request.args[1]));
         }
-        let mut writer = Writer::new(output, session.options.protocol.get());
-        match part {
-            Part::Publish if element.starts_with(b"+") => {
-                let is_sharded = entry.command.spec.name == "spublish";
-                let kind = if is_sharded { Kind::Shard } else { Kind::Channel };
-                writer.count(gateway.pubsub.receiver_count(session, kind, &request.args[1]));
+        Part::Leader | Part::Publish => writer.raw(element),
+        Part::Error(error) => writer.error(error.as_str()),
+        Part::Gateway => {
+            run_node_command(gateway, session, entry, request.args, output);
+        }
+    }
+    elements
+}
+
+/// Whether a transaction has a command for all nodes, and its reply may wait for them. Messages and
+/// invalidations would overtake that reply.
+pub(crate) fn awaits_all_nodes(gateway: &Gateway, session: &Session, queued: &Transaction) -> bool {
+    let (mut has_all_nodes, mut has_pubsub) = (false, false);
+    for (kind, request) in queued.requests() {
+        let entry = gateway.registry.entry(request.command_index);
+        has_all_nodes |= kind == ItemKind::Node && matches!(entry.scope, Scope::AllNodes(_));
+        has_pubsub |= entry.command.spec.group == Group::PubSub;
+    }
+    has_all_nodes
+        && !has_pubsub
+        && session.tracking.borrow().is_none()
+        && !gateway.cluster.view.is_single_node()
+}
+
+/// Like [`complete_transaction`] if [`awaits_all_nodes`] holds. It becomes the client's asynchronous
+/// command.
+pub(crate) fn defer_completion(
+    gateway: &Rc<Gateway>,
+    session: &Rc<Session>,
+    parts: (Transaction, Vec<Part>),
+    reply: Bytes,
+) {
+    let future = complete_on_all_nodes(Rc::clone(gateway), Rc::clone(session), parts, reply);
+    *session.async_command.borrow_mut() = Some(Box::pin(future));
+}
+
+async fn complete_on_all_nodes(
+    gateway: Rc<Gateway>,
+    session: Rc<Session>,
+    (queued, parts): (Transaction, Vec<Part>),
+    reply: Bytes,
+) -> quoris_engine::Result {
+    let mut elements = elements_of(&reply).unwrap_or_default();
+    let (protocol, mut output, mut closes) = (session.options.protocol.get(), Vec::new(), false);
+    Writer::new(&mut output, protocol).array(parts.len());
+    session.in_exec.set(true);
+    for ((_, request), part) in queued.requests().zip(&parts) {
+        let (index, args) = (request.command_index, request.args);
+        if let Part::Gateway = part
+            && let Scope::AllNodes(merge) = gateway.registry.entry(index).scope
+            && let Some(commands) = gateway.node_commands.upgrade()
+        {
+            gateway.stats.record_calls(index, 1, std::time::Duration::ZERO);
+            let result = commands.run_on_all_nodes(index, merge, &session, args, &mut output).await;
+            closes |= matches!(result, Ok(Outcome::Close));
+            if let Err(error) = result {
+                gateway.stats.record_failed(index);
+                gateway.stats.count_error(&error);
+                Writer::new(&mut output, protocol).error(error.as_str());
             }
-            Part::Leader | Part::Publish => writer.raw(element),
-            Part::Error(error) => writer.error(error.as_str()),
-            Part::Gateway => {
-                run_node_command(gateway, session, entry, request.args, output);
-            }
+        } else {
+            elements = complete_part(&gateway, &session, (&request, part), elements, &mut output);
+        }
+        gateway.clients.check_output(&session, &mut output);
+        if session.is_closed() || session.auth.is_revoked.get() {
+            session.transport.kill();
+            return Ok(());
         }
     }
     session.leave_exec();
+    gateway.clients.reply(&session, |writer| writer.raw(&output));
+    if closes {
+        session.transport.close_after_reply();
+    }
+    Ok(())
 }
 
 /// Reserves memory for the reply to a split command, or postpones the command until there is some.

@@ -22,7 +22,7 @@ use quoris_types::RaftId;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-pub(crate) use self::client::advance;
+pub(crate) use self::client::{advance, awaits_all_nodes, defer_completion};
 use crate::gateway::Gateway;
 use crate::session::CloseState;
 
