@@ -38,6 +38,16 @@ fn replies_wait_for_other_gateways_but_commands_do_not() {
         (subscriber.read(100) == expected.join("; ")).then_some(())
     });
 
+    // A message from the log does not overtake an earlier one of its pipeline.
+    let mut local = shard.connect_to(shard.leader);
+    local.call("SUBSCRIBE own");
+    for logged in
+        ["EVAL \"redis.call('PUBLISH', 'own', 2)\" 0", "MULTI; SET a 2; PUBLISH own 2; EXEC"]
+    {
+        publishers[shard.leader].call(&format!("SET a 1; PUBLISH own 1; {logged}"));
+        assert_eq!(local.read(2), "[message own 1]; [message own 2]");
+    }
+
     // Replies are released in parts while the pipeline continues.
     let (publisher, filler) = (&mut publishers[shard.leader], "x".repeat(3000));
     let pipeline = vec![format!("PUBLISH news 0; ECHO {filler}"); 1000].join("; ");

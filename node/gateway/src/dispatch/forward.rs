@@ -13,7 +13,7 @@ use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
 use super::run::{Runner, StepResult};
 use crate::chunk::ParsedCommand;
 use crate::node_error;
-use crate::registry::{CommandEntry, MultiRole};
+use crate::registry::{CommandEntry, MultiRole, Pipelining};
 use crate::session::ConnectionState;
 
 const WAIT_FOR_REPLIES: StepResult = StepResult::ParkAndRetry(ConnectionState::Batch);
@@ -51,8 +51,8 @@ impl Runner<'_> {
             _ => return self.wait_for_own_writes(entry),
         };
         let is_pipelined = matches!(kind, UnitKind::Read | UnitKind::Write);
-        if let Some(step) =
-            self.wait_to_forward(is_pipelined, (kind.writes(), entry.pauses_as_write))
+        let may_follow = is_pipelined && !(self.has_deferred_message && entry.uses_interpreter);
+        if let Some(step) = self.wait_to_forward(may_follow, (kind.writes(), entry.pauses_as_write))
         {
             return Some(step);
         }
@@ -195,8 +195,14 @@ impl Runner<'_> {
         // The leader checks watched keys only at the start of a request, and later commands must
         // see the effect of node commands such as `SELECT`.
         let has_barrier = self.is_barrier(transaction);
-        let may_follow =
-            !(is_local || has_checks || has_barrier || client.borrow().keeps_watches());
+        let publishes = self.has_queued(|_, it| it.pipelining == Pipelining::AfterCommit);
+        let may_overtake = self.has_deferred_message
+            && (transaction.has_scripts || publishes && transaction.writes());
+        let may_follow = !(is_local
+            || has_checks
+            || has_barrier
+            || may_overtake
+            || client.borrow().keeps_watches());
         let pauses = (transaction.writes(), transaction.pauses_as_write);
         if let Some(step) = self.wait_to_forward(may_follow, pauses) {
             return step;
@@ -217,6 +223,7 @@ impl Runner<'_> {
             .collect();
         let mut commands = Vec::new();
         let command_count = self.encode_transaction((&transaction, &parts), args, &mut commands);
+        self.has_deferred_message |= publishes && !transaction.writes();
         let has_local_parts = parts.iter().any(|part| !matches!(part, Part::Leader));
         let forwarded = ForwardedTransaction {
             command_count,

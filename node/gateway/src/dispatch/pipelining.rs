@@ -53,6 +53,7 @@ impl Runner<'_> {
         let (command_index, db) = (entry.command_index, self.session.options.db.get());
         if let Some(client) = self.session.standalone() {
             client.borrow_mut().push(UnitKind::Local, db, |out| encode_command(out, args.from(0)));
+            self.has_deferred_message |= entry.pipelining == Pipelining::AfterCommit;
             return;
         }
         let request = Request { args, encoded: None, command_index, db, prepared: None };

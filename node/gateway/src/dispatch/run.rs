@@ -57,6 +57,9 @@ pub(super) struct Runner<'a> {
     pub(super) has_joined_batch: bool,
     /// The estimated size of the replies to its reads in that batch.
     pub(super) batched_reply_bytes: usize,
+    /// The gateway publishes a message once the forwarded commands are answered. A later message
+    /// that travels through the log would overtake it.
+    pub(super) has_deferred_message: bool,
     pub(super) timer: CommandTimer<'a>,
     pub(super) command_count: u64,
     /// The registry index of the last command.
@@ -74,6 +77,7 @@ impl<'a> Runner<'a> {
             is_unconstrained: false,
             has_joined_batch: false,
             batched_reply_bytes: 0,
+            has_deferred_message: false,
             timer: CommandTimer::new(&gateway.stats, &gateway.instruments, now),
             command_count: 0,
             last_command: None,
