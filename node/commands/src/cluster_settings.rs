@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use futures::future::join_all;
 use quoris_bus::ProposeError;
 use quoris_cluster::SettingsStatus;
 use quoris_config::{Change, Config, SetError};
@@ -14,7 +15,7 @@ use quoris_engine::{CommandError, Result, Settings};
 use quoris_gateway::node_error;
 use quoris_shard::Shard;
 use quoris_topology::{ClusterSettings, Node, SettingsChange};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::reconfigure::{apply_change, complete_change, roll_back};
 use crate::server::Server;
@@ -29,8 +30,8 @@ pub(crate) async fn commit(
     change: impl Fn() -> Result<SettingsChange>,
 ) -> Result<u64> {
     let cluster = &server.gateway.cluster;
-    let timeout = server.gateway.config.borrow().standalone_timeout();
-    let deadline = Instant::now() + timeout.max(cluster.peers.timing().quorum_timeout());
+    let limit = server.gateway.config.borrow().standalone_timeout();
+    let deadline = Instant::now() + limit.max(cluster.peers.timing().quorum_timeout());
     loop {
         let change = change()?;
         let base_version = change.base_version;
@@ -58,8 +59,9 @@ pub(crate) async fn commit(
 }
 
 /// Returns the nodes that have not confirmed the values that these directives have in `version`. A
-/// node that is down may have confirmed the same values in an earlier version.
-pub(crate) fn lagging_nodes(server: &Server, names: &[&String], version: u64) -> Vec<Node> {
+/// node that is down may have confirmed the same values in an earlier version. As for the other
+/// commands for all nodes, one that refuses connections is not running, and is skipped.
+pub(crate) async fn lagging_nodes(server: &Server, names: &[&String], version: u64) -> Vec<Node> {
     let (topology, gossip) =
         (server.gateway.cluster.view.topology(), &server.gateway.cluster.gossip);
     let settings = Some(topology.settings()).filter(|it| it.version() >= version);
@@ -69,7 +71,14 @@ pub(crate) fn lagging_nodes(server: &Server, names: &[&String], version: u64) ->
         let status = gossip.settings_status(node.id);
         status.version < required || names.iter().any(|name| status.failed.contains(*name))
     };
-    topology.nodes().filter(is_lagging).cloned().collect()
+    let lagging: Vec<&Node> = topology.nodes().filter(is_lagging).collect();
+    let peers = &server.gateway.cluster.peers;
+    let limit = peers.timing().rpc_timeout();
+    let probes =
+        lagging.iter().map(|it| timeout(limit, peers.refuses_connections(it.id.raft_id())));
+    let refusals = join_all(probes).await;
+    let running = lagging.into_iter().zip(refusals).filter(|(_, refusal)| *refusal != Ok(true));
+    running.map(|(node, _)| node.clone()).collect()
 }
 
 /// Copies the new settings of the topology into `config`, except for those that it gets from the

@@ -88,16 +88,13 @@ fn settings_reach_a_node_that_was_down_and_follow_edits_of_files() {
         node.set_arguments(&["--standalone-timeout", "100000", "--hz", hz]);
         node.restart();
     };
-    let set_without = |cluster: &Cluster, absent: usize, hz: &str| {
-        let address = cluster.nodes[absent].address();
-        let status = format!("OK stored for all nodes, but not yet confirmed by {address}");
-        connect(cluster, 1).wait_for(&format!("CONFIG SET hz {hz}"), &status);
-    };
     set(&cluster.nodes[1], "hz 12");
     cluster.nodes[0].signal("-STOP");
     // The hung node already has this value.
     set(&cluster.nodes[1], "hz 12");
-    set_without(&cluster, 0, "13");
+    let address = cluster.nodes[0].address();
+    let status = format!("OK stored for all nodes, but not yet confirmed by {address}");
+    connect(&cluster, 1).wait_for("CONFIG SET hz 13", &status);
     restart(&mut cluster.nodes[0], "11");
     wait_for_value(&cluster.nodes, "hz", "13");
 
@@ -111,7 +108,8 @@ fn settings_reach_a_node_that_was_down_and_follow_edits_of_files() {
     assert_value(&cluster.nodes, "hz", "15");
 
     cluster.nodes[0].kill();
-    set_without(&cluster, 0, "16");
+    // Some clients accept only a plain `OK`, and must be able to start during a rolling restart.
+    set(&cluster.nodes[1], "hz 16");
     restart(&mut cluster.nodes[0], "17");
     let conflict = "directive hz: the cluster changed it while the node was down";
     cluster.nodes[0].wait_for_log(conflict);

@@ -287,8 +287,8 @@ fn set_in_cluster(
             Ok(SettingsChange { base_version, values: values.clone() })
         };
         let version = cluster_settings::commit(cx.server, change).await?;
-        let lagging =
-            cluster_settings::lagging_nodes(cx.server, &values.keys().collect::<Vec<_>>(), version);
+        let names: Vec<_> = values.keys().collect();
+        let lagging = cluster_settings::lagging_nodes(cx.server, &names, version).await;
         if lagging.is_empty() {
             return cx.reply(|reply| reply.simple("OK"));
         }
