@@ -232,6 +232,7 @@ fn shard_of_the_gateway_does_not_stand_for_the_cluster() {
     });
     assert_eq!(client.call("SELECT 1; PING; MULTI; SET a 1; EXEC"), "OK; PONG; OK; QUEUED; [OK]");
     assert!(client.call("GET b").starts_with("BUSY"));
+    assert!(client.call("ACL SETUSER app on; CONFIG SET hz 20").starts_with("OK; OK"));
     for node in [own, other] {
         let command =
             "CONFIG RESETSTAT; CONFIG GET hz; MEMORY STATS; INFO keyspace; FUNCTION STATS";

@@ -108,7 +108,10 @@ impl Runner<'_> {
     ) -> Option<StepResult> {
         // A leader decides about a forwarded command. This node's script may belong to another shard.
         let needs_local_engine = match entry.scope {
-            Scope::ClusterSetting => entry.has(Flags::ADMIN) || self.gateway.is_cluster_wide(entry),
+            Scope::ClusterSetting => {
+                entry.has(Flags::ADMIN) && self.gateway.cluster.view.is_single_node()
+                    || self.gateway.is_cluster_wide(entry)
+            }
             scope => matches!(scope, Scope::Process),
         };
         if self.session.standalone().is_some() && !needs_local_engine {
