@@ -101,6 +101,15 @@ fn check_family(family: &str) {
     assert!(failed.is_empty(), "{family}: {}", failed.join("; "));
 }
 
+/// Whether a mutated request adds another score to a key for lexicographic ranges, which would make
+/// their results unspecified.
+fn mixes_scores(request: &Request) -> bool {
+    let [name, key, pairs @ ..] = &request[..] else { return false };
+    name.eq_ignore_ascii_case(b"zadd")
+        && matches!(&key[..], b"l1" | b"l2")
+        && pairs.iter().step_by(2).any(|score| score != b"0")
+}
+
 /// Prints each distinct failure after shrinking it. The error lists the failing seeds.
 fn check_family_against(product: Product, family: &str) -> Result<(), String> {
     // The smallest allowed value, so that tests reach the limit without using much memory.
@@ -113,13 +122,15 @@ fn check_family_against(product: Product, family: &str) -> Result<(), String> {
     for seed in seeds::range(1, SEEDS) {
         let (profile, mut rng) = (Profile::from_seed(seed), Rng::new(seed));
         let requests: Vec<Request> = (0..REQUESTS)
-            .map(|_| {
+            .filter_map(|_| {
                 let request = grammar.request("command", &mut rng);
                 let is_scripted = rng.below(SCRIPTED_ONE_IN) == 0;
-                if is_scripted && compare::may_be_scripted(&request) {
-                    wrap_in_script(request)
+                if mixes_scores(&request) {
+                    None
+                } else if is_scripted && compare::may_be_scripted(&request) {
+                    Some(wrap_in_script(request))
                 } else {
-                    request
+                    Some(request)
                 }
             })
             .collect();
