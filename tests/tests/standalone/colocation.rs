@@ -80,6 +80,8 @@ fn colocated_keys_can_be_used_together_across_migrations_and_restarts() {
     colocate(&cluster, "--prefix key:").success();
     let [plain, db] = &mut [0, 1].map(|node| connect(&cluster, node));
     db.call("SELECT 1");
+    let cached = "EVAL \"return 1\" 0; SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+    assert_eq!(db.call(cached), "1; [1]");
     let keys = Vec::from_iter(fill(db, 300));
     fill(plain, 300);
     for _ in 0..3 {

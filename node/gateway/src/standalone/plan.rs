@@ -292,7 +292,11 @@ impl<'a> Extent<'a> {
         if is_script || concerns_database {
             self.add_database(db);
         }
-        if (is_script || concerns_database) && colocation.database_slot(db).is_some() {
+        // `EVAL` caches a script only on the shard that runs it.
+        let looks_up_script = entry.container == Some("script") && spec.name == "exists";
+        if (is_script || looks_up_script || concerns_database)
+            && colocation.database_slot(db).is_some()
+        {
             self.keys.add(db, b"");
             self.needs_ownership |= concerns_database;
         } else if is_script {
