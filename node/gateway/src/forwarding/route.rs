@@ -57,7 +57,7 @@ impl Environment for ClientView<'_> {
         let (gateway, topology) = (self.gateway, self.topology());
         let mut extent = Extent::of(gateway, commands, db, topology.colocation());
         // The scripts of a colocated database run on one shard, and must not depend on the others.
-        if extent.last.is_some_and(prepares_script)
+        if extent.last.is_some_and(loads_script)
             && topology.colocation().database_slot(db).is_some()
             && !reaches_all_shards(gateway, forwarder, &topology)
         {
@@ -168,8 +168,8 @@ impl Gateway {
     }
 }
 
-fn prepares_script(entry: &CommandEntry) -> bool {
-    entry.container == Some("script") && matches!(entry.command.spec.name, "load" | "exists")
+fn loads_script(entry: &CommandEntry) -> bool {
+    entry.container == Some("script") && entry.command.spec.name == "load"
 }
 
 /// A ping to a hung leader fails seconds before its stream does.
@@ -254,7 +254,11 @@ impl<'a> Extent<'a> {
         if is_script || concerns_database {
             self.add_database(db);
         }
-        if (is_script || concerns_database) && colocation.database_slot(db).is_some() {
+        // `EVAL` caches a script only on the shard that runs it.
+        let looks_up_script = entry.container == Some("script") && spec.name == "exists";
+        if (is_script || looks_up_script || concerns_database)
+            && colocation.database_slot(db).is_some()
+        {
             self.keys.add(db, b"");
             self.needs_ownership |= concerns_database;
         } else if is_script {
