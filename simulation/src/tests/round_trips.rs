@@ -19,6 +19,7 @@ const ROUND_TRIP_MS: u64 = 60;
 const REQUESTS_PER_CLIENT: usize = 5;
 
 const SET: &str = "SET ? value";
+const MIXED: [&str; 4] = [SET, "PUBLISH channel message", "PING", "SELECT 0"];
 const SCRIPT: &str = "EVAL return(redis.call('incr',KEYS[1])) 1 ?";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -56,6 +57,7 @@ fn requests_to_a_leader() {
             case(Leader, 1, &[SCRIPT], 1.3),
             case(Leader, 50, &[SCRIPT], 2.0),
             case(Leader, 1, &[SET, "GET ?", SCRIPT].repeat(5), 1.3),
+            case(Leader, 1, &MIXED.repeat(50), 1.5),
         ],
     );
 }
@@ -69,8 +71,14 @@ fn forwarded_requests() {
             case(Follower, 1, &["GET ?"], 1.3),
             case(Follower, 50, &[SET], 2.4),
             case(Follower, 50, &[SCRIPT], 3.3),
+            case(Follower, 1, &MIXED.repeat(50), 2.6),
         ],
     );
+}
+
+#[test]
+fn requests_to_several_shards() {
+    check(3, &[case(Endpoint::Follower, 1, &[&format!("MGET{}", " ?".repeat(30))], 1.3)]);
 }
 
 fn check(shards: usize, cases: &[Case]) {
