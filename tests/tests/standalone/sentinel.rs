@@ -196,7 +196,12 @@ fn sentinel_has_its_own_password_and_channels() {
     }
     data.call("ACL DELUSER ops; CONFIG SET sentinel-password ''");
     user.assert_closed();
-    assert!(Client::connect(sentinel).call("SENTINEL FAILOVER mymaster").starts_with("NOPERM"));
+    let mut early = Client::connect(sentinel);
+    assert!(early.call("SENTINEL FAILOVER mymaster").starts_with("NOPERM"));
+    assert!(early.call("AUTH default any; SENTINEL FAILOVER mymaster").starts_with("OK; NOPERM"));
+    assert_eq!(data.call("CONFIG SET sentinel-password new"), "OK");
+    assert!(early.call("SENTINEL FAILOVER mymaster").starts_with("NOPERM"));
+    assert!(early.call("AUTH new; SENTINEL FAILOVER mymaster").starts_with("OK; NOGOODSLAVE"));
 
     data.call(&format!(
         "CONFIG SET sentinel-announce-ports {}:7",

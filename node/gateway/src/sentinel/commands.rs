@@ -145,6 +145,8 @@ impl Client<'_> {
         };
         acl.set_user(self.session, user, /* is_authenticated */ true);
         self.session.auth.set_sentinel_access(true);
+        let used_password = user_name == DEFAULT_USER && expected.is_some();
+        self.session.auth.used_sentinel_password.set(used_password);
         Ok(())
     }
 
@@ -152,7 +154,8 @@ impl Client<'_> {
     fn may_fail_over(&self) -> bool {
         const COMMAND: &[u8] = b"*2\r\n$7\r\ncluster\r\n$8\r\nfailover\r\n";
         let (gateway, name) = (self.gateway, self.session.auth.user_name());
-        if name == DEFAULT_USER && gateway.config.borrow().sentinel_password().is_some() {
+        let has_password = gateway.config.borrow().sentinel_password().is_some();
+        if has_password && self.session.auth.used_sentinel_password.get() {
             return true;
         }
         let spans = parse_spans(COMMAND);

@@ -28,6 +28,8 @@ pub struct Auth {
     /// An ACL change has revoked its access. The connection closes after the current command's
     /// reply.
     pub(crate) is_revoked: Cell<bool>,
+    /// It has authenticated with `sentinel-password`.
+    pub(crate) used_sentinel_password: Cell<bool>,
 }
 
 impl Auth {
