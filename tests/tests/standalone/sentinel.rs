@@ -215,7 +215,10 @@ fn sentinel_has_its_own_password_and_channels() {
 #[test]
 fn gateway_without_a_quorum_is_not_ready() {
     let admin = free_port();
-    let mut nodes = vec![Node::start_gateway(&["--admin-port", &admin.to_string()])];
+    let sentinel = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let ports = [admin, sentinel.port()].map(|port| port.to_string());
+    let mut nodes =
+        vec![Node::start_gateway(&["--admin-port", &ports[0], "--sentinel-port", &ports[1]])];
     nodes.extend([(); 2].map(|()| Node::start(&[])));
     let mut cluster = Cluster::bootstrap(1, nodes);
     let wait_for = |status, reason: &str| {
@@ -226,8 +229,14 @@ fn gateway_without_a_quorum_is_not_ready() {
         });
     };
     wait_for(200, "ready");
+    Client::connect(cluster.nodes[0].address()).wait_for("ACL SETUSER ops on >secret +@all", "OK");
+    let mut user = Client::connect(sentinel);
+    user.wait_for("AUTH ops secret", "OK");
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
     wait_for(503, "cannot reach a leader");
+    wait::until("the lease on the users has ended", || {
+        user.call("SENTINEL FAILOVER mymaster").starts_with("CLUSTERDOWN").then_some(())
+    });
     cluster.nodes[1].restart();
     wait_for(200, "ready");
 }

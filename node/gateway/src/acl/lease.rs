@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::Acl;
 use crate::node_error;
 use crate::session::Session;
-use crate::users::DEFAULT_USER;
+use crate::users::{DEFAULT_USER, User};
 
 /// Long enough for an election in the topology group and the replication of a change.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -48,12 +48,14 @@ impl Lease {
     }
 }
 
+fn is_open(user: &User) -> bool {
+    user.name == DEFAULT_USER && user.is_passwordless() && user.is_unlimited()
+}
+
 impl Session {
     /// Whether this node grants the client access on the basis of a password or of rules.
     pub(crate) fn is_revocable(&self) -> bool {
-        let is_open = self.auth.user().is_some_and(|user| {
-            user.name == DEFAULT_USER && user.is_passwordless() && user.is_unlimited()
-        });
+        let is_open = self.auth.user().is_some_and(|user| is_open(&user));
         !is_open && self.proxy().is_none() && !self.is_sentinel()
     }
 }
@@ -93,6 +95,11 @@ impl Acl {
     /// Whether the client needs the lease, and this node does not have it.
     pub(crate) fn lacks_lease(&self, session: &Session) -> bool {
         self.lease.get() == Lease::Expired && session.is_revocable()
+    }
+
+    /// Like [`Acl::lacks_lease`], for the Sentinel port, where only `FAILOVER` needs the lease.
+    pub(crate) fn lacks_lease_for(&self, user: &User) -> bool {
+        self.lease.get() == Lease::Expired && !is_open(user)
     }
 
     fn receives_pushes(&self, session: &Session) -> bool {

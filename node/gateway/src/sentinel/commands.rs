@@ -7,6 +7,7 @@ use quoris_resp::{Limits, Parsed, Protocol, Writer, parse_i64};
 use quoris_shard_api::parse_spans;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
+use tokio::time::Instant;
 
 use super::instances::{Instance, instances};
 use crate::acl::{Context, Reason};
@@ -151,20 +152,27 @@ impl Client<'_> {
     }
 
     /// A failover makes clients reconnect, so an open Sentinel port of a protected cluster denies it.
-    fn may_fail_over(&self) -> bool {
+    fn authorize_failover(&self) -> Result {
         const COMMAND: &[u8] = b"*2\r\n$7\r\ncluster\r\n$8\r\nfailover\r\n";
         let (gateway, name) = (self.gateway, self.session.auth.user_name());
         let has_password = gateway.config.borrow().sentinel_password().is_some();
         if has_password && self.session.auth.used_sentinel_password.get() {
-            return true;
+            return Ok(());
         }
         let spans = parse_spans(COMMAND);
         let args = Args::new(COMMAND, &spans);
         let user = gateway.acl.get(&name).filter(|it| name != DEFAULT_USER || it.is_passwordless());
-        user.zip(gateway.registry.find(&args)).is_some_and(|(user, entry)| {
-            user.is_enabled
-                && user.permissions.check((entry.command_index, entry.command), &args).is_ok()
-        })
+        let (user, entry) = user.zip(gateway.registry.find(&args)).ok_or(FAILOVER_DENIED)?;
+        if !user.is_enabled
+            || user.permissions.check((entry.command_index, entry.command), &args).is_err()
+        {
+            return Err(FAILOVER_DENIED);
+        }
+        gateway.acl.update_lease(&gateway.cluster, Instant::now());
+        if gateway.acl.lacks_lease_for(&user) {
+            return Err(node_error::USERS_UNCONFIRMED);
+        }
+        Ok(())
     }
 
     /// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
@@ -304,8 +312,8 @@ impl Client<'_> {
                 replicas.iter().for_each(|it| it.write_as_replica(&master, endpoint, reply));
             }
             ("replicas" | "slaves", 3, None) if is_known => reply.array(0),
-            ("failover", 3, _) if !self.may_fail_over() => return Err(FAILOVER_DENIED),
             ("failover", 3, _) if is_known => {
+                self.authorize_failover()?;
                 super::fail_over(self.gateway).ok_or(NO_SUCCESSOR)?;
                 reply.ok();
             }
