@@ -13,14 +13,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     address::Address,
-    args::{ClusterTarget, ConfigCommand, ConfigGet, ConfigSet},
+    args::{ConfigCommand, ConfigGet, ConfigSet},
     connect::{
         Connection, Connector, ReplyExt, connection::reply_error, diagnostics::fetch_report,
     },
     error::{CliError, CliResult},
     table::{format_table, pluralize},
     terminal::{confirm, eprint_line, print_line, print_text},
-    view::Role,
+    view::{Role, View},
 };
 
 /// How long a follower may take to apply a setting that was changed on its leader.
@@ -72,11 +72,7 @@ impl Node {
 }
 
 /// Connects to all nodes, leaders first. Each entry is a connection or its error.
-async fn connect_all(
-    target: &ClusterTarget,
-    connector: &Connector,
-) -> CliResult<Vec<CliResult<Node>>> {
-    let view = fetch_report(&target.node, connector).await?.view;
+async fn connect_all(view: &View, connector: &Connector) -> Vec<CliResult<Node>> {
     let mut members: Vec<_> = view.members().collect();
     members.sort_by_key(|member| member.role != Role::Leader);
     let connections = members.into_iter().map(async |member| {
@@ -86,11 +82,12 @@ async fn connect_all(
             connection: Connection::open(&member.endpoint(), connector).await?,
         })
     });
-    Ok(join_all(connections).await)
+    join_all(connections).await
 }
 
 async fn get(args: &ConfigGet, connector: &Connector) -> CliResult {
-    let connections = connect_all(&args.target, connector).await?.into_iter();
+    let view = fetch_report(&args.target.node, connector).await?.view;
+    let connections = connect_all(&view, connector).await.into_iter();
     let mut nodes: Vec<Node> =
         connections.filter_map(|node| node.inspect_err(|error| eprint_line(error)).ok()).collect();
     let patterns: Vec<&str> = args.names.iter().map(String::as_str).collect();
@@ -143,7 +140,11 @@ async fn set(args: &ConfigSet, connector: &Connector) -> CliResult {
         .map(|&(name, value)| (name, if is_secret(name) { "(redacted)" } else { value }));
     let redacted: Vec<_> = redacted.collect();
     let names: Vec<&str> = pairs.iter().map(|(name, _)| *name).collect();
-    let mut connections = connect_all(&args.target, connector).await?;
+    let report = fetch_report(&args.target.node, connector).await?;
+    if let Ok(health) = &report.health {
+        reject_stored(&names, &health.stored_settings)?;
+    }
+    let mut connections = connect_all(&report.view, connector).await;
     // The password is replicated through the topology, so a node that is down receives it later.
     let is_replicated =
         !args.rewrite && names.iter().all(|name| name.eq_ignore_ascii_case("requirepass"));
@@ -198,6 +199,19 @@ fn parse_pairs(args: &[String]) -> CliResult<Vec<(&str, &str)>> {
     match pairs.iter().find(|(name, _)| lookup(name).is_none()) {
         Some((name, _)) => Err(unknown_directive(name)),
         None => Ok(pairs),
+    }
+}
+
+/// Rejects a directive whose value each node would replace with the cluster's when it restarts.
+fn reject_stored(names: &[&str], stored: &[String]) -> CliResult {
+    let mut directives = names.iter().copied().filter_map(lookup);
+    match directives.find(|directive| stored.iter().any(|name| directive.has_name(name))) {
+        Some(directive) => Err(CliError::aborted(format!(
+            "the cluster stores a value for {}; change it with CONFIG SET on the standalone port, \
+             or edit a configuration file and restart its node",
+            directive.name
+        ))),
+        None => Ok(()),
     }
 }
 

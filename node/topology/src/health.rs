@@ -53,6 +53,8 @@ pub struct NodeHealth {
     pub cross_slot: Vec<CrossSlotCount>,
     /// The values of the directives that the nodes of a cluster normally share.
     pub settings: BTreeMap<String, String>,
+    /// The directives that the cluster stores, and that the cluster port changes only until a restart.
+    pub stored_settings: Vec<String>,
     /// The edits of the node's configuration that the cluster lacks, with the reasons.
     pub unapplied_edits: Vec<String>,
     /// The directories with acknowledged writes that the node has discarded.

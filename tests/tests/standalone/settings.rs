@@ -3,6 +3,7 @@
 use quoris_tests::client::{query, query_text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use super::shards::{connect, start};
@@ -64,6 +65,10 @@ fn settings_take_effect_on_all_nodes_or_on_none() {
         let replies = client.call(commands);
         assert!(replies.contains(error), "{commands}: {replies}");
     }
+
+    let seed = cluster.nodes[0].address().to_string();
+    let refused = cli(&["config", "set", "--yes", "hz", "30", "--node", &seed]);
+    assert!(refused.stderr.contains("the cluster stores a value for hz"), "{refused:?}");
 
     // The cluster port overrides a value until the same directive is set for the cluster again.
     let mut admin = Client::connect(cluster.nodes[0].address());

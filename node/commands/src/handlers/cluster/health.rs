@@ -53,7 +53,11 @@ fn health(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcom
 fn with_configuration(server: &Server, health: NodeHealth) -> NodeHealth {
     let config = server.gateway.config.borrow();
     let names = DIRECTIVES.iter().filter(|it| it.is_compared()).map(|it| it.name);
+    let topology = server.gateway.cluster.view.topology();
+    let stored = topology.settings().iter().filter(|(name, _)| !server.shard.has_setting(name));
+    let stored_settings = stored.map(|(name, _)| name.to_owned()).collect();
     NodeHealth {
+        stored_settings,
         settings: names.filter_map(|it| Some((it.to_owned(), config.format_value(it)?))).collect(),
         unapplied_edits: [
             server.configured_users.unapplied_edits(),
