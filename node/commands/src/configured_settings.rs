@@ -7,7 +7,7 @@ use quoris_cluster::Cluster;
 use quoris_config::table::DIRECTIVES;
 use quoris_config::{Config, Directive};
 use quoris_storage::Meta;
-use quoris_topology::{ByteString, SettingsChange};
+use quoris_topology::{ByteString, ClusterSettings, SettingsChange};
 use serde::{Deserialize, Serialize};
 
 use crate::file_edits::{Configured, Conflict, Definitions, Edit, FileState, StoredFile, Verdict};
@@ -54,7 +54,7 @@ impl ConfiguredSettings {
         let (view, definitions) = (&cluster.view, definitions(|it| config.explicit_value(it.name)));
         let file =
             StoredFile::load(meta, view.cluster_id(), definitions, is_restart, |state, new| {
-                detect_edits(state, new, view.topology().settings().version());
+                detect_edits(state, new, view.topology().settings());
             });
         Self { file, cluster }
     }
@@ -117,7 +117,8 @@ impl Configured for ConfiguredSettings {
     }
 }
 
-fn detect_edits(state: &mut FileState<SettingEdit>, new: Definitions, seen_version: u64) {
+fn detect_edits(state: &mut FileState<SettingEdit>, new: Definitions, stored: &ClusterSettings) {
+    let seen_version = stored.version();
     let previous_version = std::mem::replace(&mut state.history, seen_version);
     let old = std::mem::replace(&mut state.definitions, new);
     for (name, default) in definitions(|it| Some(default(it))) {
@@ -126,8 +127,11 @@ fn detect_edits(state: &mut FileState<SettingEdit>, new: Definitions, seen_versi
         if old == new || old == Some(&value) {
             continue;
         }
-        // Removing a line whose edit was not applied withdraws that edit.
-        if state.edits.remove(&name).is_none() || new.is_some() {
+        // Removing a line sets the default only if the cluster has that line's value. If its edit was
+        // not applied, that edit is withdrawn.
+        let was_in_effect = state.edits.remove(&name).is_none()
+            && old.zip(stored.get(&text(&name))).is_some_and(|(old, it)| it.value == text(old));
+        if was_in_effect || new.is_some() {
             let edit = SettingEdit { value, previous_version, seen_version, conflict: None };
             state.edits.insert(name, edit);
         }

@@ -131,4 +131,13 @@ fn single_node_stores_settings_and_accepts_its_own_directives() {
     node.restart();
     let commands = "CONFIG GET hz; HSET hash a 1 b 2; OBJECT ENCODING hash";
     assert_eq!(Client::connect(node.standalone_address()).call(commands), "[hz 20]; 2; hashtable");
+
+    // The edit of `hz` shows when the edits of this start have been applied.
+    node.kill();
+    node.set_arguments(&["--hz", "21"]);
+    node.restart();
+    let nodes = [node];
+    wait_for_value(&nodes, "hz", "21");
+    set(&nodes[0], "hz 22");
+    assert_value(&nodes, REPLICATED, "1");
 }
