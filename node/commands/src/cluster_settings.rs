@@ -140,7 +140,13 @@ async fn confirm(server: &Server, settings: &ClusterSettings, failed: &BTreeSet<
     };
     let values = || Settings::NAMES.into_iter().filter_map(value_of).collect::<Vec<_>>();
     let mut backoff = cluster.peers.background_backoff();
-    while !shard.ensure_settings(&values()).await {
+    // The topology of a new leader can be older than the values that its predecessor has proposed.
+    let are_current = async || {
+        let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
+        Box::pin(cluster.proposer.catch_up_on_records(deadline)).await
+            && cluster.view.topology().settings().version() == settings.version()
+    };
+    while !shard.ensure_settings(&values(), are_current()).await {
         sleep(backoff.next_delay()).await;
     }
     let status = SettingsStatus { version: settings.version(), failed: failed.clone() };

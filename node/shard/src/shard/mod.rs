@@ -284,12 +284,17 @@ impl Shard {
     }
 
     /// Returns whether the replicated settings have these values. If not, the leader proposes them
-    /// and waits for the outcome.
-    pub async fn ensure_settings(&self, values: &[(&'static str, String)]) -> bool {
+    /// and waits for the outcome, provided that `are_current` confirms them.
+    pub async fn ensure_settings(
+        &self,
+        values: &[(&'static str, String)],
+        are_current: impl Future<Output = bool>,
+    ) -> bool {
         let Some(payload) = build_payload(values, self.engine.metadata().settings()) else {
             return true;
         };
-        self.is_leader() && self.can_serve() && self.proposals.commit(payload).await
+        let may_propose = || self.is_leader() && self.can_serve();
+        may_propose() && are_current.await && may_propose() && self.proposals.commit(payload).await
     }
 
     /// `DEBUG SET-ACTIVE-EXPIRE`.
