@@ -31,8 +31,10 @@ pub fn write_client_line(session: &Session, context: &LineContext<'_>, out: &mut
     let input_free =
         if running_bytes > 0 { READ_BUFFER_BYTES.saturating_sub(running_bytes) } else { 0 };
     let output_capacity = session.transport.output_capacity().max(output_bytes);
-    let watched_count =
-        context.watches.watch_status(session.id).map_or(0, |status| status.key_count);
+    let watched_count = match session.standalone() {
+        Some(client) => client.try_borrow().ok().and_then(|it| Some(it.watch()?.key_count())),
+        None => context.watches.watch_status(session.id).map(|status| status.key_count),
+    };
     let command = session
         .activity
         .last_command
@@ -66,7 +68,7 @@ pub fn write_client_line(session: &Session, context: &LineContext<'_>, out: &mut
         ("psub", subscription_count(Kind::Pattern)),
         ("ssub", subscription_count(Kind::Shard)),
         ("multi", multi.map_or("-1".to_owned(), |(len, _)| len.to_string())),
-        ("watch", watched_count.to_string()),
+        ("watch", watched_count.unwrap_or(0).to_string()),
         ("qbuf", input_bytes.to_string()),
         ("qbuf-free", input_free.to_string()),
         ("argv-mem", running_bytes.to_string()),

@@ -112,7 +112,9 @@ fn check_clients(cluster: &Cluster) {
     let (mut admin, mut clients) = (connect(cluster, 0), connect_to_each(cluster));
     assert_eq!(clients[2].call("WATCH a"), "OK");
     wait_for_parts(&mut admin, "INFO clients", &["watching_clients:1"]);
+    assert!(clients[2].call("WATCH {a}b {a}c; CLIENT INFO").contains(" watch=3 "));
     assert_eq!(clients[2].call("UNWATCH"), "OK");
+    assert!(clients[2].call("CLIENT INFO").contains(" watch=0 "));
     let ids = clients.each_mut().map(|client| client.call("CLIENT ID"));
     assert!(ids.iter().all(|id| id.parse::<u64>().unwrap() < 1 << 53));
     for (client, id) in clients.iter_mut().zip(&ids) {

@@ -47,6 +47,14 @@ pub struct Watch {
     pub(super) epoch: u64,
     /// `None` if the cluster had one shard.
     pub(super) slot: Option<WatchedSlot>,
+    pub(super) key_count: usize,
+}
+
+impl Watch {
+    /// A key counts each time that it was watched, because only the leader keeps the names.
+    pub fn key_count(self) -> usize {
+        self.key_count
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -6,6 +6,7 @@ use quoris_engine::sessions::SMALL_REPLY_BYTES;
 use quoris_proto::forwarding::leader_message::Body;
 use quoris_proto::forwarding::{self as wire, gateway_message};
 use quoris_resp::{Writer, split_reply};
+use quoris_shard_api::parse_spans;
 use quoris_topology::ShardId;
 
 use super::{Client, Phase, Request};
@@ -57,7 +58,9 @@ impl Client {
         if let UnitKind::Watch(slot) = self.units[0].kind
             && response.replies.starts_with(b"+")
         {
-            self.watch.get_or_insert(Watch { epoch: stream.epoch, slot });
+            let command = &self.pipeline.commands[self.units[0].range.clone()];
+            let watch = self.watch.get_or_insert(Watch { epoch: stream.epoch, slot, key_count: 0 });
+            watch.key_count += parse_spans(command).len() - 1;
         }
         self.store_replies(request, response.replies);
     }
