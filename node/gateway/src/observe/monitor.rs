@@ -1,7 +1,7 @@
 //! `MONITOR`: its receivers and its output format.
 //!
 //! The node that runs a command reports it. A monitor on the standalone port has a stream from every
-//! other node, and is disconnected if the stream of a running node breaks.
+//! other node, and is disconnected if the stream of a running node breaks or cannot be opened.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use quoris_cluster::Cluster;
 use quoris_proto::gateway as wire;
 use quoris_topology::NodeId;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::redact::redacted;
 use super::{ExecutedCommand, Instruments, Source};
@@ -200,6 +200,7 @@ async fn relay(
     node: NodeId,
     mut stream: Option<OutputStream>,
 ) {
+    let mut unreachable_since: Option<Instant> = None;
     loop {
         while let Some(stream) = &mut stream
             && let Some(lines) = stream.next().await
@@ -214,7 +215,15 @@ async fn relay(
         if stream.is_some() && !cluster.peers.refuses_connections(node.raft_id()).await {
             return session.transport.kill();
         }
-        stream = open(cluster, node).await.ok();
+        let result = open(cluster, node).await;
+        // A node that starts or joins accepts connections shortly before it answers calls.
+        unreachable_since = matches!(result, Err(CallError::Unreachable))
+            .then(|| unreachable_since.unwrap_or_else(Instant::now));
+        let limit = 2 * cluster.peers.timing().quorum_timeout();
+        if unreachable_since.is_some_and(|since| since.elapsed() > limit) {
+            return session.transport.kill();
+        }
+        stream = result.ok();
     }
 }
 
