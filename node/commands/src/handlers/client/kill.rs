@@ -1,5 +1,7 @@
 //! CLIENT KILL, in its old form (an address) and its new one (filters).
 
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 use quoris_engine::options::{self, Keyword};
@@ -61,6 +63,9 @@ const NO_SUCH_CLIENT: CommandError = CommandError::fixed("ERR No such client");
 const ID_TOO_LOW: CommandError = CommandError::fixed("ERR client-id should be greater than 0");
 const BAD_AGE: CommandError = CommandError::fixed("ERR maxage is not an integer or out of range");
 const AGE_TOO_LOW: CommandError = CommandError::fixed("ERR maxage should be greater than 0");
+const AMBIGUOUS_ADDRESS: CommandError = CommandError::fixed(
+    "ERR a loopback address can belong to a client on each host; use CLIENT KILL ID",
+);
 
 /// Selects the clients that match all given conditions.
 #[derive(Debug, PartialEq, Eq)]
@@ -113,6 +118,16 @@ impl Filter {
         Ok(filter)
     }
 
+    /// Whether it names a client by an address that is not unique among nodes on these hosts.
+    fn is_ambiguous<'a>(&self, hosts: impl Iterator<Item = &'a str>) -> bool {
+        let is_loopback = |ip: IpAddr| ip.to_canonical().is_loopback();
+        let address: Option<SocketAddr> =
+            self.addr.as_ref().and_then(|it| str::from_utf8(it).ok()?.parse().ok());
+        let hosts: BTreeSet<_> =
+            hosts.filter(|host| !host.parse::<IpAddr>().is_ok_and(is_loopback)).collect();
+        self.id.is_none() && address.is_some_and(|it| is_loopback(it.ip())) && hosts.len() > 1
+    }
+
     fn matches(&self, session: &Session, own_id: u64, now_ms: u64) -> bool {
         let age_s = now_ms.saturating_sub(session.activity.created_at_ms) / 1000;
         let matches_peer =
@@ -141,6 +156,10 @@ fn kill(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     } else {
         Filter::parse(args.from(2), |name| cx.gateway.acl.get(name).is_some())?
     };
+    let topology = cx.gateway.cluster.view.topology();
+    if cx.spans_nodes() && filter.is_ambiguous(topology.nodes().map(|node| node.host.as_str())) {
+        return Err(AMBIGUOUS_ADDRESS);
+    }
     let (own_id, now_ms) = (cx.session.id, cx.gateway.clock.unix_ms());
     let mut victims: Vec<Rc<Session>> = cx.gateway.clients.list();
     victims.retain(|session| filter.matches(session, own_id, now_ms));
@@ -197,6 +216,21 @@ mod tests {
         ];
         for (args, expected) in table {
             assert_eq!(parse(args), Err(expected.to_owned()), "{args}");
+        }
+    }
+
+    #[test]
+    fn loopback_address_is_ambiguous_among_several_hosts() {
+        for (args, hosts, expected) in [
+            ("addr 127.0.0.1:5", "a b", true),
+            ("addr [::1]:5", "a b", true),
+            ("addr 127.0.0.1:5", "a a", false),
+            ("addr 127.0.0.1:5", "127.0.0.1 127.0.0.2", false),
+            ("addr 127.0.0.1:5 id 7", "a b", false),
+            ("addr 10.0.0.1:5", "a b", false),
+        ] {
+            let result = parse(args).map(|filter| filter.is_ambiguous(hosts.split(' ')));
+            assert_eq!(result, Ok(expected), "{args} on {hosts}");
         }
     }
 
