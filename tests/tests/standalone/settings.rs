@@ -80,9 +80,17 @@ fn settings_take_effect_on_all_nodes_or_on_none() {
     wait_for_value(&cluster.nodes, "hz", "20");
 
     let file = ["--hz", "50", "--hash-max-listpack-entries", "50"];
-    cluster.invite(Node::start(&[&ARGUMENTS[..], &file].concat()), "NEWSHARD");
+    let users = cluster.nodes[0].dir().join("users.acl").display().to_string();
+    std::fs::write(&users, "").expect("failed to write the file");
+    let arguments = [&ARGUMENTS[..], &file, &["--aclfile", users.as_str()]].concat();
+    cluster.invite(Node::start(&arguments), "NEWSHARD");
     wait_for_value(&cluster.nodes, "hz", "20");
     wait_for_value(&cluster.nodes, REPLICATED, "3");
+
+    client.wait_for("CONFIG REWRITE", "ERR The server is running without a config file");
+    wait::until("the only node with an ACL file has saved it", || {
+        client.call("ACL SAVE").ends_with("executed on 1 of 4 nodes").then_some(())
+    });
 }
 
 #[test]

@@ -8,6 +8,8 @@ use quoris_resp::Reply;
 
 /// The first reply that is not null.
 pub(crate) const ALL_SUCCEEDED: Merge = with(first);
+/// For a command that writes a file, which some nodes may lack.
+pub(crate) const EACH_SAVED: Merge = Merge { combine: first, required: Required::Each };
 pub(crate) const SUM: Merge = with(sum);
 pub(crate) const MAX: Merge =
     with(|_, replies| Reply::Integer(integers(replies).max().unwrap_or(0)));

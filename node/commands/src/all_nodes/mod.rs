@@ -32,7 +32,7 @@ pub(crate) fn run(
     if cx.session.in_exec.get() {
         return Err(node_error::NOT_IN_EXEC);
     }
-    let local = run_locally(cx, command_index, handler, args)?;
+    let local = run_locally(cx, command_index, handler, merge.required, args)?;
     cx.defer(async move |cx| {
         let closes = local.closes;
         let result = local.complete(cx.gateway, merge).await;
@@ -52,7 +52,7 @@ pub(crate) async fn run_queued(
     args: Args<'_>,
     output: &mut Vec<u8>,
 ) -> Result<Outcome> {
-    let local = run_locally(cx, command_index, handler, args)?;
+    let local = run_locally(cx, command_index, handler, merge.required, args)?;
     let closes = local.closes;
     let reply = local.complete(cx.gateway, merge).await?;
     write_reply(&reply, &mut Writer::new(output, cx.session.options.protocol.get()));
@@ -71,15 +71,21 @@ fn run_locally(
     cx: &mut NodeCx<'_>,
     command_index: u16,
     handler: AnyHandler,
+    required: Required,
     args: Args<'_>,
 ) -> Result<LocalRun> {
     let mut output = Vec::new();
     let mut writer =
         Writer::new(&mut output, Protocol::Resp3).with_limit(reply_bytes_max(cx.gateway));
-    let closes = match handler.run(cx, args, &mut writer)? {
-        Outcome::Done => false,
-        Outcome::Close => true,
-        _ => unreachable!("a command for all nodes replies at once"),
+    let closes = match handler.run(cx, args, &mut writer) {
+        Ok(Outcome::Done) => false,
+        Ok(Outcome::Close) => true,
+        Err(error) if matches!(required, Required::Each) => {
+            writer.error(error.as_str());
+            false
+        }
+        Err(error) => return Err(error),
+        Ok(_) => unreachable!("a command for all nodes replies at once"),
     };
     let (false, Ok(Some((reply, _)))) = (writer.is_truncated(), Reply::parse(&output)) else {
         return Err(error::REPLY_TOO_LARGE);
@@ -102,7 +108,16 @@ impl LocalRun {
             Required::AllUntil(is_conclusive) if is_conclusive(&args, &reply) => Results::default(),
             required => run_on_peers(gateway, &args, required).await,
         };
-        results.replies.push((cluster.view.local_id(), reply));
+        match reply {
+            Reply::Error(text) if matches!(merge.required, Required::Each) => {
+                let is_same = results.failures.iter().all(|it| it.1.as_ref() == Some(&text));
+                if is_same && results.replies.is_empty() {
+                    return Err(CommandError::text(text));
+                }
+                results.failures.push((cluster.view.local_id(), Some(text)));
+            }
+            reply => results.replies.push((cluster.view.local_id(), reply)),
+        }
         results.merge(cluster, merge, &args)
     }
 }

@@ -68,7 +68,7 @@ const RESETSTAT: NodeCommand = NodeCommand::new(
 
 /// CONFIG REWRITE
 const REWRITE: NodeCommand = NodeCommand::new(
-    Scope::AllNodes(merge::ALL_SUCCEEDED),
+    Scope::AllNodes(merge::EACH_SAVED),
     subcommand_spec(
         "rewrite",
         "2.8.0",

@@ -48,6 +48,8 @@ pub struct Merge {
 #[derive(Clone, Copy, Debug)]
 pub enum Required {
     All,
+    /// All, and the others run the command even if it fails on the gateway.
+    Each,
     /// All, unless the function finds that one reply is conclusive.
     AllUntil(fn(&Args<'_>, &Reply) -> bool),
     /// For reports on which applications depend during an outage.

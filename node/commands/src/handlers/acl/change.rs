@@ -61,7 +61,7 @@ pub(super) const LOAD: NodeCommand = NodeCommand::new(
 
 /// ACL SAVE
 pub(super) const SAVE: NodeCommand = NodeCommand::new(
-    Scope::AllNodes(merge::ALL_SUCCEEDED),
+    Scope::AllNodes(merge::EACH_SAVED),
     subcommand_spec("save", "Writes the users to this node's ACL file.", &[])
         .complexity(PER_USER_COMPLEXITY),
     save,
