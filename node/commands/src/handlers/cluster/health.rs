@@ -54,7 +54,8 @@ fn with_configuration(server: &Server, health: NodeHealth) -> NodeHealth {
     let config = server.gateway.config.borrow();
     let names = DIRECTIVES.iter().filter(|it| it.is_compared()).map(|it| it.name);
     let topology = server.gateway.cluster.view.topology();
-    let stored = topology.settings().iter().filter(|(name, _)| !server.shard.has_setting(name));
+    let replicated = quoris_engine::Settings::default();
+    let stored = topology.settings().iter().filter(|(name, _)| replicated.get(name).is_none());
     let stored_settings = stored.map(|(name, _)| name.to_owned()).collect();
     NodeHealth {
         stored_settings,
