@@ -246,7 +246,7 @@ impl Server {
             sleep(POLL_INTERVAL).await;
         }
         self.gateway.parked.pause(Pause::All(reply_deadline));
-        while self.gateway.owes_replies() {
+        while self.gateway.owes_replies() || self.gateway.pubsub.is_relaying() {
             if Instant::now() >= reply_deadline {
                 return tracing::warn!("closing clients whose commands may have been executed");
             }

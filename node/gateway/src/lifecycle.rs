@@ -67,7 +67,10 @@ impl Gateway {
     /// a popped element.
     pub fn owes_replies(&self) -> bool {
         let is_owed_reply = |session: &Rc<Session>| {
-            let is_in_flight = session.standalone().is_some_and(|it| it.borrow().is_in_flight());
+            // After its writes, a transaction can still wait for its commands on all nodes.
+            let is_in_flight = session
+                .standalone()
+                .is_some_and(|it| it.borrow().is_in_flight() || session.in_exec.get());
             let has_output =
                 session.transport.output_bytes() > 0 || session.transport.is_write_blocked();
             let is_feed = session.is_subscriber() || session.replica_link.borrow().is_some();

@@ -239,6 +239,7 @@ pub(crate) fn defer_completion(
     parts: (Transaction, Vec<Part>),
     reply: Bytes,
 ) {
+    session.in_exec.set(true);
     let future = complete_on_all_nodes(Rc::clone(gateway), Rc::clone(session), parts, reply);
     *session.async_command.borrow_mut() = Some(Box::pin(future));
 }
@@ -252,7 +253,6 @@ async fn complete_on_all_nodes(
     let mut elements = elements_of(&reply).unwrap_or_default();
     let (protocol, mut output, mut closes) = (session.options.protocol.get(), Vec::new(), false);
     Writer::new(&mut output, protocol).array(parts.len());
-    session.in_exec.set(true);
     for ((_, request), part) in queued.requests().zip(&parts) {
         let (index, args) = (request.command_index, request.args);
         if let Part::Gateway = part

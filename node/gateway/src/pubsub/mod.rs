@@ -176,6 +176,11 @@ impl PubSub {
         self.peers.borrow().get(&node).is_some_and(|it| it.borrow().advancing_bytes() > bytes_max)
     }
 
+    /// Whether a node that is connected and has not stalled has yet to acknowledge a message.
+    pub fn is_relaying(&self) -> bool {
+        self.peers.borrow().values().any(|peer| peer.borrow().advancing_bytes() > 0)
+    }
+
     /// For each other node, the number of the last message of a standalone client whose reply has
     /// not waited for that node. While this does not change, messages keep their order.
     pub fn unawaited_messages(&self) -> BTreeMap<RaftId, u64> {
