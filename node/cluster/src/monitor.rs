@@ -97,15 +97,16 @@ impl PeerMonitor {
     }
 
     /// Returns the peers that are probably alive, but do not answer pings or lack a stream to this
-    /// node. A silent peer counts as alive if another node reaches it, or if most nodes are silent.
+    /// node. A silent peer counts as alive if another node reaches it, or if at least half of all
+    /// nodes are silent.
     pub fn cut_off_from(&self, has_stream: impl Fn(RaftId) -> bool) -> Vec<RaftId> {
         let (peers, detector) = (self.view.peer_ids(), self.detector());
         let silent_count = peers.iter().filter(|it| detector.is_unresponsive(**it)).count();
-        let is_in_minority = 2 * silent_count > peers.len() + 1;
+        let lacks_majority = 2 * silent_count > peers.len();
         let is_recent = |at: Instant| at.elapsed() < self.timing.ping_interval() * 2;
         let is_cut_off = |node: &&NodeId| {
             if detector.is_unresponsive(**node) {
-                is_in_minority || detector.reached_indirectly_at(**node).is_some_and(is_recent)
+                lacks_majority || detector.reached_indirectly_at(**node).is_some_and(is_recent)
             } else {
                 detector.was_ever_seen(**node) && !has_stream(node.raft_id())
             }
