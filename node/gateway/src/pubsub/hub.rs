@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::holds::Holds;
 use super::patterns::ChannelMatcher;
-use super::source::{Names, Source};
+use super::source::{Change, Names, Source};
 use super::{Message, Publisher, pattern_matches};
 use crate::clients::Clients;
 use crate::routing::Routes;
@@ -91,10 +91,12 @@ impl Hub {
     }
 
     /// Has the other nodes informed of the number of subscribers of `name`.
-    fn announce(&self, kind: Kind, name: &Rc<[u8]>, is_removed: bool) {
+    fn announce(&self, kind: Kind, name: &Rc<[u8]>, change: Change) {
+        // The interest in the wildcard does not depend on its subscribers alone.
+        let change = if **name == *WILDCARD { Change::Updated } else { change };
         self.sequence.update(|sequence| sequence + 1);
         for source in self.sources.borrow().values() {
-            source.borrow_mut().announce(kind, name, is_removed);
+            source.borrow_mut().announce(kind, name, change);
         }
     }
 
@@ -115,7 +117,7 @@ impl Hub {
     /// subscribers.
     pub fn set_receive_all(&self, is_on: bool) {
         self.receives_all.set(is_on);
-        self.announce(Kind::Pattern, &WILDCARD.into(), !is_on);
+        self.announce(Kind::Pattern, &WILDCARD.into(), Change::Updated);
     }
 
     /// The names whose messages this node needs.
@@ -172,10 +174,11 @@ impl Hub {
             // All subscribers share one copy of the name.
             let name = Rc::clone(table.get_key_value(name).map_or(name, |(known, _)| known));
             if subscribed.add(kind, &name) {
-                self.announce(kind, &name, /* is_removed */ false);
+                let subscribers = table.entry(Rc::clone(&name)).or_default();
+                let is_first = subscribers.clients.is_empty();
+                self.announce(kind, &name, if is_first { Change::Added } else { Change::Updated });
                 let entry =
                     Subscriber { session: Rc::clone(session), sequence: self.sequence(), since };
-                let subscribers = table.entry(Rc::clone(&name)).or_default();
                 subscribers.clients.insert(session.id, Box::new(entry));
             }
             Confirmation { kind, is_subscribe: true }.write(
@@ -243,8 +246,13 @@ impl Hub {
                     && let Some(subscribers) = table.get_mut(name)
                 {
                     subscribers.clients.remove(&session.id);
-                    self.announce(kind, name, subscribers.clients.is_empty());
-                    if subscribers.clients.is_empty() {
+                    let is_last = subscribers.clients.is_empty();
+                    self.announce(
+                        kind,
+                        name,
+                        if is_last { Change::Removed } else { Change::Updated },
+                    );
+                    if is_last {
                         table.remove(name);
                     }
                 }

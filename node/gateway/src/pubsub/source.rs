@@ -1,7 +1,7 @@
 //! The inbound pub/sub state for one other node: how far its messages have been delivered, and what
 //! it has yet to learn of this node's interest.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
@@ -10,15 +10,21 @@ use quoris_proto::pubsub as wire;
 use quoris_proto::pubsub::change::Kind as WireKind;
 
 use super::holds::Acks;
-use crate::session::{Kind, retained_name_bytes};
+use crate::session::Kind;
 
 /// Limit on the names in one message.
 const NAMES_MAX: usize = 1000;
-/// A stream is closed if it retains this much for names without subscribers. Its replacement starts
-/// with the full set.
-const REMOVED_BYTES_MAX: usize = 16 << 20;
 
-pub(super) type Names = BTreeSet<(Kind, Rc<[u8]>)>;
+type Name = (Kind, Rc<[u8]>);
+pub(super) type Names = BTreeSet<Name>;
+
+/// How this node's interest in a name has changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    Added,
+    Updated,
+    Removed,
+}
 
 /// Outlives the node's streams, so that each continues where the previous one ended.
 #[derive(Default)]
@@ -35,9 +41,9 @@ pub(super) struct Source {
 
 #[derive(Default)]
 struct Stream {
-    /// The names whose number of subscribers has yet to be sent.
-    changed: Names,
-    removed_bytes: usize,
+    /// The names whose number of subscribers has yet to be sent, each with its first change. A
+    /// removed name stays only if the node knows it, so a stalled stream retains a bounded set.
+    changed: BTreeMap<Name, Change>,
     /// The last message of the latest batch, and the last whose acknowledgment has been sent.
     received: u64,
     acked: u64,
@@ -66,7 +72,8 @@ impl Source {
     /// Replaces the stream with one that first announces `names`, and returns its generation.
     pub(super) fn begin_stream(&mut self, names: Names) -> u64 {
         self.end_stream();
-        self.stream = Some(Stream { changed: names, is_update_due: true, ..Stream::default() });
+        let changed = names.into_iter().map(|name| (name, Change::Added)).collect();
+        self.stream = Some(Stream { changed, is_update_due: true, ..Stream::default() });
         self.generation += 1;
         self.generation
     }
@@ -77,14 +84,13 @@ impl Source {
         }
     }
 
-    pub(super) fn announce(&mut self, kind: Kind, name: &Rc<[u8]>, is_removed: bool) {
+    pub(super) fn announce(&mut self, kind: Kind, name: &Rc<[u8]>, change: Change) {
         let Some(stream) = &mut self.stream else { return };
-        stream.changed.insert((kind, Rc::clone(name)));
-        stream.removed_bytes += usize::from(is_removed) * retained_name_bytes(name);
-        stream.schedule_update();
-        if stream.removed_bytes > REMOVED_BYTES_MAX {
-            self.end_stream();
+        let first = *stream.changed.entry((kind, Rc::clone(name))).or_insert(change);
+        if (first, change) == (Change::Added, Change::Removed) {
+            stream.changed.remove(&(kind, Rc::clone(name)));
         }
+        stream.schedule_update();
     }
 
     /// Returns whether the numbering has restarted.
@@ -129,8 +135,8 @@ impl Source {
             stream.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        (stream.acked, stream.removed_bytes) = (stream.received, 0);
-        let names = std::mem::take(&mut stream.changed).into_iter();
+        stream.acked = stream.received;
+        let names = std::mem::take(&mut stream.changed).into_keys();
         let mut rest = names.map(|(kind, name)| wire_change(kind, &name, count(kind, &name)));
         let mut parts = Vec::new();
         loop {
@@ -153,4 +159,24 @@ fn wire_change(kind: Kind, name: &[u8], count: Option<usize>) -> wire::Change {
     let (subscribed, subscriber_count) = (count.is_some(), count.unwrap_or(0) as u64);
     let name = Bytes::copy_from_slice(name);
     wire::Change { kind: kind.into(), name, subscribed, subscriber_count }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stream_retains_only_the_removed_names_that_it_has_announced() {
+        let [known, unknown] = [1_u8, 2].map(|byte| Rc::<[u8]>::from(vec![byte; 1 << 20]));
+        let (mut source, cx) = (Source::default(), Context::from_waker(Waker::noop()));
+        let generation = source.begin_stream(Names::from([(Kind::Channel, Rc::clone(&known))]));
+        assert!(source.poll_update(generation, 1, |_, _| Some(1), &cx).is_ready());
+        source.announce(Kind::Channel, &known, Change::Removed);
+        for name in [&known, &unknown].repeat(4) {
+            source.announce(Kind::Channel, name, Change::Added);
+            source.announce(Kind::Channel, name, Change::Removed);
+        }
+        assert!(source.is_current(generation));
+        assert_eq!((Rc::strong_count(&known), Rc::strong_count(&unknown)), (2, 1));
+    }
 }
