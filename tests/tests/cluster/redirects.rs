@@ -103,22 +103,25 @@ fn restarted_follower_neither_serves_old_data_nor_repeats_notifications() {
             (text(&query(leader, &format!("DEL {key}")).ok()?) == "1").then_some(())
         });
     };
-    delete(cluster, "old");
-    let (leader, follower) = (cluster.leader_of("key"), cluster.followers_of("key")[0]);
-    assert_eq!(raw_reply(cluster, leader, "SET key 1\r\nWAIT 2 0"), "+OK\r\n:2\r\n");
-    cluster.nodes.iter_mut().for_each(Node::kill);
-    // Without a leader, it cannot replay its log.
-    cluster.nodes[follower].restart();
-    let mut subscriber = connect(cluster, follower);
-    subscriber.call(&["SUBSCRIBE", "__keyevent@0__:del"]).expect("the server replies");
-    for request in ["GET key", "DBSIZE"] {
-        let replies = raw_reply(cluster, follower, &format!("READONLY\r\n{request}"));
-        assert!(replies.starts_with("+OK\r\n-"), "{request}: {replies}");
-    }
-    (1..3).for_each(|step| cluster.nodes[(follower + step) % 3].restart());
-    cluster.wait_until_healthy();
-    delete(cluster, "new");
-    let message = subscriber.reply().expect("a notification arrives");
+    // A subscriber is closed if the other nodes take too long to restart.
+    let message = wait::until("a subscriber outlasts the restart", || {
+        delete(cluster, "old");
+        let (leader, follower) = (cluster.leader_of("key"), cluster.followers_of("key")[0]);
+        assert_eq!(raw_reply(cluster, leader, "SET key 1\r\nWAIT 2 0"), "+OK\r\n:2\r\n");
+        cluster.nodes.iter_mut().for_each(Node::kill);
+        // Without a leader, it cannot replay its log.
+        cluster.nodes[follower].restart();
+        let mut subscriber = connect(cluster, follower);
+        subscriber.call(&["SUBSCRIBE", "__keyevent@0__:del"]).expect("the server replies");
+        for request in ["GET key", "DBSIZE"] {
+            let replies = raw_reply(cluster, follower, &format!("READONLY\r\n{request}"));
+            assert!(replies.starts_with("+OK\r\n-"), "{request}: {replies}");
+        }
+        (1..3).for_each(|step| cluster.nodes[(follower + step) % 3].restart());
+        cluster.wait_until_healthy();
+        delete(cluster, "new");
+        subscriber.reply().ok()
+    });
     assert_eq!(message.as_slice().and_then(|parts| parts.get(2)?.as_str()), Some("new"));
 }
 
