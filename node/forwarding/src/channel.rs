@@ -196,6 +196,10 @@ impl<M: Message> Sender<M> {
         self.transfers.values().rev().find_map(VecDeque::front).map_or(0, |it| it.total_bytes)
     }
 
+    pub(crate) fn is_peer_full(&self) -> bool {
+        self.is_peer_full
+    }
+
     pub(crate) fn push_bytes(&self) -> usize {
         self.push_bytes
     }

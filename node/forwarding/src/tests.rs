@@ -358,6 +358,16 @@ fn full_gateway_receives_no_further_large_response() {
 }
 
 #[test]
+fn backlog_of_a_full_gateway_delays_requests_only_if_memory_is_short() {
+    let mut cluster = Cluster::new(1);
+    cluster.is_full = true;
+    (1..=3).for_each(|id| cluster.send(id, "large 2000000"));
+    cluster.round_trips(10);
+    let stream = &cluster.leaders[0].stream;
+    assert!(stream.admits_backlog(16 << 20) && !stream.admits_backlog(4 << 20));
+}
+
+#[test]
 fn leader_returns_what_was_checked_with_outdated_users() {
     let mut cluster = Cluster::new(1);
     let now = cluster.node.now;

@@ -192,12 +192,14 @@ impl Stream {
     }
 
     /// Whether a large backlog may keep growing, so that it does not delay other clients.
-    /// `spare_bytes` is the memory that one more reply could take.
+    /// `spare_bytes` is the memory that one more reply could take. The backlog of a full gateway may
+    /// use more of that, because waiting would not shrink it.
     pub fn admits_backlog(&self, spare_bytes: usize) -> bool {
         let bytes = self.sender.bytes();
         self.link != Link::Local
             && bytes <= spare_bytes / 2
-            && bytes - self.sender.largest_transfer_bytes() <= spare_bytes / 32
+            && (self.sender.is_peer_full()
+                || bytes - self.sender.largest_transfer_bytes() <= spare_bytes / 32)
     }
 
     /// Removes the client that has [waited](Proxy::wait) longest.
