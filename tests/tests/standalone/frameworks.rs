@@ -144,7 +144,7 @@ fn wait_until_ready(admin_port: u16) {
     });
 }
 
-fn start_behind_haproxy(shards: usize) -> Balanced {
+fn start_behind_haproxy(shards: usize, is_sticky: bool) -> Balanced {
     let (port, admin_ports) = (free_port(), [(); 3].map(|()| free_port()));
     let start = |admin: u16| {
         Node::start_gateway(&[&ARGUMENTS[..], &["--admin-port", &admin.to_string()]].concat())
@@ -158,6 +158,9 @@ fn start_behind_haproxy(shards: usize) -> Balanced {
         let server = format!("{} port {admin}", node.standalone_address());
         config =
             config.replace(&format!("\"${{QUORIS_HOST_{number}-10.0.0.{number}}}:6479\""), &server);
+    }
+    if !is_sticky {
+        config = config.replace("stick on src", "balance leastconn");
     }
     admin_ports.into_iter().for_each(wait_until_ready);
     let dir = TempDir::new().expect("failed to create a temp directory");
@@ -176,7 +179,8 @@ fn tools_behind_haproxy_report_the_whole_cluster() {
     if !is_installed("haproxy", "-v") || !is_installed("prometheus-redis-exporter", "-version") {
         return;
     }
-    let Balanced { cluster, port, haproxy: _haproxy, .. } = start_behind_haproxy(3);
+    let Balanced { cluster, port, haproxy: _haproxy, .. } =
+        start_behind_haproxy(3, /* is_sticky */ false);
     colocate(&cluster, "--db 1").success();
     let url = format!("redis://127.0.0.1:{port}");
     let redis_cli = |mode: &str| {
@@ -244,10 +248,9 @@ fn frameworks_continue_behind_haproxy_after_each_gateway_fails() {
     if !is_installed("haproxy", "-v") {
         return;
     }
-    let Balanced { mut cluster, port, admin_ports, haproxy: _haproxy } = start_behind_haproxy(1);
-    // Channels needs all of its connections on one gateway.
-    let names: Vec<_> = FRAMEWORKS.into_iter().filter(|name| *name != "channels").collect();
-    let mut programs = Programs::start(&names, ("plain", port), 5);
+    let Balanced { mut cluster, port, admin_ports, haproxy: _haproxy } =
+        start_behind_haproxy(1, /* is_sticky */ true);
+    let mut programs = Programs::start(&FRAMEWORKS, ("plain", port), 5);
     for (node, admin_port) in admin_ports.into_iter().enumerate() {
         cluster.nodes[node].kill();
         programs.wait_for_progress();
