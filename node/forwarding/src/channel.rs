@@ -196,6 +196,10 @@ impl<M: Message> Sender<M> {
         self.transfers.values().rev().find_map(VecDeque::front).map_or(0, |it| it.total_bytes)
     }
 
+    pub(crate) fn has_transfer(&self, client: ClientId) -> bool {
+        self.behind.contains_key(&client)
+    }
+
     pub(crate) fn is_peer_full(&self) -> bool {
         self.is_peer_full
     }

@@ -384,6 +384,15 @@ fn leader_returns_what_was_checked_with_outdated_users() {
 }
 
 #[test]
+fn large_request_that_a_change_of_users_overtakes_does_not_run() {
+    let mut cluster = Cluster::new(1);
+    cluster.send(1, &format!("set secret {}", "v".repeat(100_000)));
+    cluster.forwarder.on_topology_changed(1);
+    cluster.round_trips(1);
+    assert!(cluster.leaders[0].log.is_empty());
+}
+
+#[test]
 fn parts_travel_together_and_are_settled_separately() {
     let mut cluster = Cluster::new(3);
     cluster.send(1, "mget a b c");

@@ -67,6 +67,15 @@ impl Stream {
         let message = wire::GatewayMessage { client, body: Some(body) };
         self.sender.send(message, /* is_push */ false);
     }
+
+    /// Ends a client's blocking command ahead of its large message, if it has one. A later
+    /// `AclVersion` overtakes that message too, and would let the command be served.
+    fn unblock_early(&mut self, client: ClientId, unblock: wire::Unblock) {
+        if self.sender.has_transfer(client) {
+            let body = Some(Body::Unblock(unblock));
+            self.sender.send_urgent(wire::GatewayMessage { client, body });
+        }
+    }
 }
 
 /// What the caller must do about a leader's message.

@@ -106,7 +106,9 @@ impl Proxy {
         holds: impl FnOnce(&Assumption) -> bool,
     ) -> Option<Bytes> {
         let commands = std::mem::take(&mut self.commands);
-        let is_permitted = self.acl_version >= stream.leader_acl_version;
+        // The gateway's report of a later version can overtake a large request.
+        let is_permitted =
+            self.acl_version >= stream.leader_acl_version.max(stream.gateway_acl_version);
         (!commands.is_empty() && is_permitted && holds(&self.assumption)).then_some(commands)
     }
 

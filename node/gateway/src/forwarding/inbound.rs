@@ -195,7 +195,9 @@ impl StreamTask {
                 proxy::start_request(gateway, proxy, request, now)
             }
             (Event::Unblock(reason), Some(proxy)) => proxy::unblock(gateway, proxy, reason),
-            (Event::Request(_) | Event::Unblock(_), None) => self.stream.borrow_mut().close(),
+            // It can overtake the settings that create the proxy.
+            (Event::Unblock(_), None) => {}
+            (Event::Request(_), None) => self.stream.borrow_mut().close(),
             (Event::ServeBlocked, _) => gateway.service.retry_blocked(),
             (Event::KeyspaceEvents, _) => feed::update_notifications(gateway),
             (Event::Closed, _) => {

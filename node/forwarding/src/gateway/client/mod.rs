@@ -319,6 +319,7 @@ impl Client {
                 UnblockReason::Error(error) => Reason::Error(error.as_str().to_owned()),
                 _ => Reason::Disconnected(true),
             });
+            stream.unblock_early(self.id, wire::Unblock { reason: reason.clone() });
             stream.send(self.id, Body::Unblock(wire::Unblock { reason }));
         }
         self.pipeline.unblock.get_or_insert(reason);
@@ -330,6 +331,7 @@ impl Client {
         forwarder.set_held(self.id, None);
         for proxy in std::mem::replace(self, Client::new(self.id)).proxies {
             if let Some(stream) = forwarder.stream(proxy.shard) {
+                stream.unblock_early(self.id, wire::Unblock::default());
                 stream.send(self.id, Body::Closed(wire::Closed {}));
             }
         }
