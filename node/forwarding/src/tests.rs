@@ -358,6 +358,16 @@ fn full_gateway_receives_no_further_large_response() {
 }
 
 #[test]
+fn backlog_of_a_full_gateway_delays_requests_only_if_memory_is_short() {
+    let mut cluster = Cluster::new(1);
+    cluster.is_full = true;
+    (1..=3).for_each(|id| cluster.send(id, "large 2000000"));
+    cluster.round_trips(10);
+    let stream = &cluster.leaders[0].stream;
+    assert!(stream.admits_backlog(16 << 20) && !stream.admits_backlog(4 << 20));
+}
+
+#[test]
 fn leader_returns_what_was_checked_with_outdated_users() {
     let mut cluster = Cluster::new(1);
     let now = cluster.node.now;
@@ -371,6 +381,15 @@ fn leader_returns_what_was_checked_with_outdated_users() {
     cluster.round_trips(1);
     assert_eq!(cluster.output(1), "NOPERM +a NOPERM");
     assert!(cluster.leaders[0].stream.serves_blocked_clients(now));
+}
+
+#[test]
+fn large_request_that_a_change_of_users_overtakes_does_not_run() {
+    let mut cluster = Cluster::new(1);
+    cluster.send(1, &format!("set secret {}", "v".repeat(100_000)));
+    cluster.forwarder.on_topology_changed(1);
+    cluster.round_trips(1);
+    assert!(cluster.leaders[0].log.is_empty());
 }
 
 #[test]
