@@ -172,7 +172,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a gateway keeps its subscribers after it has skipped log entries",
         arguments: "--profile outages --workload exactly-once",
-        file: "node/gateway/src/frontend.rs",
+        file: "node/gateway/src/frontend/mod.rs",
         original: "self.close_standalone_subscribers(|_| true);",
         replacement: "if !ENABLED { ORIGINAL }",
     },
@@ -374,7 +374,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "reads hide expired keys by the local clock",
         arguments: "--profile clocks",
-        file: "node/gateway/src/gateway.rs",
+        file: "node/gateway/src/gateway/mod.rs",
         original: "fn expires_by_local_clock(&self) -> bool {",
         replacement: "ORIGINAL ENABLED ||",
     },
@@ -493,7 +493,7 @@ const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "speculation: a script's message is delivered before it commits",
         arguments: "--profile outages --workload pub-sub",
-        file: "node/gateway/src/scripts/hooks.rs",
+        file: "node/gateway/src/gateway/scripts/hooks.rs",
         original: "let kind = if sharded { Kind::Shard } else { Kind::Channel };",
         replacement: r#"ORIGINAL
             if ENABLED && let Some(script) = &*self.script.borrow() {

@@ -11,10 +11,10 @@
 //!    the [shard](quoris_shard_api). A read is answered immediately while this node holds the leader
 //!    lease. A write joins the shard's open batch. Its connection runs nothing else until the batch
 //!    is answered, and reads pipelined after the write join the batch too.
-//! 3. After all ready connections have been polled, the flusher (`flush`) lets the shard propose the
+//! 3. After all ready connections have been polled, the flusher lets the shard propose the
 //!    batch, and sends each connection its replies with one system call.
-//! 4. When the entry is committed, the shard appends the replies to the sessions (`replies`) and
-//!    resumes them (`frontend`). The next flush sends them.
+//! 4. When the entry is committed, the shard appends the replies to the sessions and resumes
+//!    them (`frontend`). The next flush sends them.
 //!
 //! # Loss of leadership
 //!
@@ -34,13 +34,17 @@
 //! Each layer uses only those below it.
 //!
 //! ```text
-//! request path   connection, dispatch, flush, frontend, replies, scripts, transactions,
-//!                forwarding, sentinel
-//! composition    gateway
-//! components     acl, notifications, tracking, pubsub, observe, parking
-//! clients        clients, session, unauthenticated
-//! values         registry, routing, users, stats, trace, socket, tls, node_error, cross_slot,
-//!                remote
+//! request path   connection   listeners, the connection task, the Sentinel port, shutdown
+//!                frontend     replies and events from the shard, and the flusher
+//!                dispatch     checks and execution of commands and transactions
+//!                forwarding   the drivers of the standalone port's state machines
+//! composition    gateway      the components, and the calls that scripts make to them
+//! components     acl          authentication and permission checks
+//!                pubsub       messages, keyspace notifications and invalidations
+//!                observe      slow log, MONITOR, latency, hot keys
+//! clients        clients      the client table, output, memory limits, parking
+//!                session      the state of one client
+//! values         registry, routing, users, telemetry, net
 //! ```
 //!
 //! The gateway reaches its shard only through [`Gateway::service`], so it has no access to a
@@ -48,54 +52,36 @@
 //! [`RedisReplicas`].
 
 pub mod acl;
-mod chunk;
-pub mod client_info;
 mod clients;
-mod command_timer;
 mod connection;
-mod cross_slot;
 mod dispatch;
-mod flush;
 mod forwarding;
 mod frontend;
 mod gateway;
 mod hooks;
-mod lifecycle;
-mod min_replicas;
-pub mod node_error;
-mod notifications;
+mod net;
 pub mod observe;
-mod parking;
-pub mod process;
 pub mod pubsub;
 pub mod registry;
-mod release;
-pub mod remote;
-mod replies;
 mod routing;
-mod scripts;
-mod sentinel;
 pub mod session;
-mod socket;
-mod stats;
-mod tasks;
-mod tls;
-pub mod trace;
-mod tracking;
-pub mod transactions;
-mod unauthenticated;
+mod telemetry;
 pub mod users;
 
 pub use self::clients::Clients;
+pub use self::clients::parking::{ParkedClients, Pause};
+pub use self::clients::tasks::Tasks;
 pub use self::connection::{ListenError, Listener, Listeners, UnixSocket};
-pub use self::cross_slot::CrossSlotStats;
+pub use self::dispatch::transactions;
 pub use self::gateway::{Gateway, GatewayConfig, GatewayParts, ReplicaParts};
 pub use self::hooks::{NodeCommands, Outcome, RedisReplicas};
-pub use self::min_replicas::MinReplicas;
-pub use self::parking::{ParkedClients, Pause};
+pub use self::net::remote;
+pub use self::net::socket::{Ports, Socket, host_and_port};
+pub use self::net::tls::{Tls, TlsError};
+pub use self::registry::node_error;
+pub use self::routing::cross_slot::CrossSlotStats;
+pub use self::routing::min_replicas::MinReplicas;
 pub use self::routing::{MasterLink, Routes, Routing};
-pub use self::socket::{Ports, Socket, host_and_port};
-pub use self::stats::{CommandStats, Histogram, Stats};
-pub use self::tasks::Tasks;
-pub use self::tls::{Tls, TlsError};
-pub use self::unauthenticated::EvictionQueue;
+pub use self::session::unauthenticated::EvictionQueue;
+pub use self::telemetry::stats::{CommandStats, Histogram, Stats};
+pub use self::telemetry::{process, trace};

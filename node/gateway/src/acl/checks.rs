@@ -9,7 +9,7 @@ use quoris_shard_api::{UnblockReason, parse_spans};
 
 use super::Acl;
 use super::log::{Context, Reason, Record};
-use crate::client_info::{LineContext, write_client_line};
+use crate::observe::client_info::{LineContext, write_client_line};
 use crate::registry::CommandEntry;
 use crate::session::Session;
 
@@ -75,7 +75,7 @@ impl Acl {
     /// Returns `NOPERM`.
     pub fn check_again(&self, session: &Session, command: &[u8]) -> Result<(), CommandError> {
         if session.auth.is_revoked.get() {
-            return Err(crate::node_error::ACCESS_REVOKED);
+            return Err(crate::registry::node_error::ACCESS_REVOKED);
         }
         let spans = quoris_shard_api::parse_spans(command);
         let args = Args::new(command, &spans);

@@ -11,7 +11,7 @@ use quoris_shard_api::UnblockReason;
 use tokio::time::Instant;
 
 use super::Acl;
-use crate::node_error;
+use crate::registry::node_error;
 use crate::session::Session;
 use crate::users::{DEFAULT_USER, User};
 

@@ -40,7 +40,7 @@ use crate::observe::Instruments;
 use crate::pubsub::Hub;
 use crate::registry::Registry;
 use crate::session::{ConnectionState, Session};
-use crate::stats::Stats;
+use crate::telemetry::stats::Stats;
 use crate::users::{AclTable, DEFAULT_USER, RuleContext, User, parse_record_key, record_key};
 
 /// An edit of this node's configuration that the user record does not have yet.

@@ -2,6 +2,8 @@
 
 mod limits;
 mod output;
+pub(crate) mod parking;
+pub(crate) mod tasks;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,8 +19,8 @@ use tokio::sync::Semaphore;
 pub(crate) use self::limits::LARGE_OUTPUT_BYTES;
 use self::output::Flusher;
 use crate::session::Session;
-use crate::stats::Stats;
-use crate::unauthenticated::Unauthenticated;
+use crate::session::unauthenticated::Unauthenticated;
+use crate::telemetry::stats::Stats;
 
 /// A pipeline pauses after producing this many bytes of output, until they are sent.
 pub(crate) const OUTPUT_PAUSE_BYTES: usize = 1 << 20;

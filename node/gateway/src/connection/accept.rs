@@ -15,10 +15,10 @@ use tokio::time::Instant;
 
 use super::serve;
 use crate::gateway::Gateway;
-use crate::node_error;
+use crate::net::socket::{ListenerKind, Socket, descriptor, keep_alive, local_address, port_of};
+use crate::registry::node_error;
+use crate::session::unauthenticated::{CloseHandle, UnauthenticatedGuard};
 use crate::session::{Endpoint, Origin, Session};
-use crate::socket::{ListenerKind, Socket, descriptor, keep_alive, local_address, port_of};
-use crate::unauthenticated::{CloseHandle, UnauthenticatedGuard};
 
 /// Delay after a failed `accept`, for example when file descriptors are exhausted.
 pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);

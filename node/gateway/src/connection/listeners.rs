@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::accept::listen;
 use crate::gateway::Gateway;
-use crate::socket::{ListenerKind, Ports};
+use crate::net::socket::{ListenerKind, Ports};
 
 /// A client address cannot be bound.
 #[derive(Debug, thiserror::Error)]

@@ -17,7 +17,10 @@
 //!   The connection closes after the last one, or at the first one that blocks.
 
 mod accept;
+mod lifecycle;
 mod listeners;
+mod release;
+mod sentinel;
 mod unix_socket;
 
 use std::future::poll_fn;
@@ -35,9 +38,9 @@ pub use self::listeners::{ListenError, Listener, Listeners};
 pub use self::unix_socket::UnixSocket;
 use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::dispatch::{Progress, process_input};
+use crate::forwarding;
 use crate::gateway::Gateway;
 use crate::session::{CloseState, ConnectionState, READ_BUFFER_BYTES, Session};
-use crate::{forwarding, sentinel};
 
 /// Limit on input buffered while a command waits to run or runs asynchronously.
 const READ_AHEAD_BYTES: usize = 1 << 20;

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::accept::{ACCEPT_RETRY_DELAY, serve_local};
 use crate::gateway::Gateway;
-use crate::socket::ListenerKind;
+use crate::net::socket::ListenerKind;
 
 /// A bound socket. Dropping it removes the file.
 pub struct UnixSocket {

@@ -9,7 +9,7 @@ use quoris_engine::spec::Flags;
 use super::checks::Refusal;
 use super::run::{Runner, StepResult};
 use crate::acl::{Context, Requirement};
-use crate::node_error;
+use crate::registry::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::session::ConnectionState;
 use crate::users::DEFAULT_USER;

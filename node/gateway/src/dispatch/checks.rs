@@ -27,9 +27,9 @@ use quoris_engine::{Args, CommandError, version};
 use quoris_shard_api::{Condition, ItemKind, Keys, Transaction};
 
 use super::run::Runner;
-use crate::chunk::ParsedCommand;
-use crate::min_replicas::Followers;
+use crate::gateway::chunk::ParsedCommand;
 use crate::registry::{CommandEntry, MultiRole};
+use crate::routing::min_replicas::Followers;
 use crate::session::ConnectionState;
 
 /// Why a request does not run now.

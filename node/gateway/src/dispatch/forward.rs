@@ -12,9 +12,9 @@ use quoris_resp::{encode_command, parse_i64};
 use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
 
 use super::run::{Runner, StepResult};
-use crate::chunk::ParsedCommand;
 use crate::forwarding::{awaits_all_nodes, defer_completion};
-use crate::node_error;
+use crate::gateway::chunk::ParsedCommand;
+use crate::registry::node_error;
 use crate::registry::{CommandEntry, MultiRole, Pipelining};
 use crate::session::ConnectionState;
 

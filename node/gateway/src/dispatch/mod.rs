@@ -27,6 +27,7 @@ mod route;
 mod run;
 mod script;
 mod transaction;
+pub mod transactions;
 
 use std::rc::Rc;
 
@@ -37,9 +38,9 @@ use tokio::time::Instant;
 pub(crate) use self::forward::PUBLISH_COMMAND;
 pub(crate) use self::run::is_http;
 use self::run::{Runner, StepResult};
-use crate::chunk::{ParseStop, ParsedCommand};
 use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::gateway::Gateway;
+use crate::gateway::chunk::{ParseStop, ParsedCommand};
 use crate::observe::ExecutedCommand;
 use crate::observe::slots::ResourceUsage;
 use crate::session::{ConnectionState, Session};

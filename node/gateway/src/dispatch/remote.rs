@@ -1,4 +1,4 @@
-//! Answers the [calls](crate::remote) of other gateways.
+//! Answers the [calls](crate::net::remote) of other gateways.
 //!
 //! The client's gateway has checked, counted and monitored a command, so only its handler runs here.
 //! Neither `CLIENT PAUSE` nor a running script holds it.

@@ -7,8 +7,8 @@ use quoris_shard_api::{Condition, ItemKind, Keys, LeaderState, ReplicaState, Tra
 
 use super::checks::{Access, Checked, Refusal};
 use super::run::Runner;
-use crate::node_error;
 use crate::registry::CommandEntry;
+use crate::registry::node_error;
 use crate::routing::{KeySlots, first_hash_slot};
 use crate::session::ConnectionState;
 

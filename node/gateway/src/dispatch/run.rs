@@ -20,15 +20,15 @@ use tokio::time::Instant;
 
 use super::checks::{Access, Checked, Refusal, Subject};
 use super::transaction::stays_read_only;
-use crate::chunk::ParsedCommand;
-use crate::command_timer::CommandTimer;
 use crate::gateway::Gateway;
+use crate::gateway::chunk::ParsedCommand;
 use crate::hooks::Outcome;
-use crate::min_replicas::Followers;
-use crate::node_error;
 use crate::observe::ExecutedCommand;
+use crate::observe::command_timer::CommandTimer;
+use crate::registry::node_error;
 use crate::registry::{CommandEntry, DirectAccess, MultiRole};
 use crate::routing::first_hash_slot;
+use crate::routing::min_replicas::Followers;
 use crate::session::{ConnectionState, Session, apply_reply_mode};
 
 /// How the pipeline continues after a command.

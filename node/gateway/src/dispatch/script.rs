@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::checks::{Access, Refusal, Subject};
 use super::run::{Runner, StepResult};
-use crate::chunk::ParsedCommand;
-use crate::command_timer::CommandTimer;
+use crate::gateway::chunk::ParsedCommand;
+use crate::observe::command_timer::CommandTimer;
 use crate::registry::{CommandEntry, Scope};
 use crate::session::{ConnectionState, Session};
 

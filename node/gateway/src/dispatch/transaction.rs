@@ -15,12 +15,12 @@ use quoris_shard_api::{
 use super::checks::{Access, Checked, Refusal, Subject};
 use super::run::{Runner, StepResult};
 use crate::acl::Requirement;
-use crate::chunk::ParsedCommand;
 use crate::clients::OUTPUT_PAUSE_BYTES;
-use crate::node_error;
+use crate::dispatch::transactions::{SETTING_COMMAND, as_replicated_write, parse_conditions};
+use crate::gateway::chunk::ParsedCommand;
+use crate::registry::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::session::{ConnectionState, apply_reply_mode};
-use crate::transactions::{SETTING_COMMAND, as_replicated_write, parse_conditions};
 
 /// Whether a command that is read-only when queued is still read-only at `EXEC`. A function may be
 /// replaced by one that writes in the meantime.

@@ -16,11 +16,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::RETRY_INTERVAL;
 use super::route::ClientView;
 use crate::clients::LARGE_OUTPUT_BYTES;
-use crate::command_timer::CommandTimer;
 use crate::gateway::Gateway;
 use crate::hooks::Outcome;
-use crate::node_error;
 use crate::observe::ExecutedCommand;
+use crate::observe::command_timer::CommandTimer;
+use crate::registry::node_error;
 use crate::registry::{CommandEntry, Pipelining, Scope};
 use crate::session::{ConnectionState, Kind, ReplyMode, Session, apply_reply_mode};
 

@@ -12,8 +12,8 @@ use quoris_forwarding::leader::Stream;
 use quoris_proto::forwarding as wire;
 
 use crate::gateway::Gateway;
-use crate::notifications::for_each_key_message;
 use crate::pubsub::backlog::end_of;
+use crate::pubsub::notifications::for_each_key_message;
 use crate::session::Kind;
 
 /// Returns the messages that a gateway has missed, or `None` if they are not all known.

@@ -208,7 +208,9 @@ fn on_opened(gateway: &Rc<Gateway>, shard: ShardId, settlement: &Settlement) -> 
         if settlement.has_feed_gap {
             gateway.close_standalone_subscribers(|_| true);
         } else if events.is_enabled() && settlement.resumes_feed {
-            gateway.close_standalone_subscribers(crate::notifications::may_receive_notifications);
+            gateway.close_standalone_subscribers(
+                crate::pubsub::notifications::may_receive_notifications,
+            );
         }
     }
     let tracking = sessions.iter().filter(|session| session.tracking.borrow().is_some());

@@ -16,14 +16,14 @@ use quoris_types::colocation::Colocation;
 use tokio::time::Instant;
 
 use crate::clients::OUTPUT_PAUSE_BYTES;
-use crate::cross_slot::{self, KeySet};
 use crate::dispatch::PUBLISH_COMMAND;
+use crate::dispatch::transactions::condition_keys;
 use crate::gateway::Gateway;
-use crate::node_error;
+use crate::registry::node_error;
 use crate::registry::{CommandEntry, MultiRole, Scope};
+use crate::routing::cross_slot::{self, KeySet};
 use crate::routing::{for_each_key, runs_script};
 use crate::session::{Mode, Session};
-use crate::transactions::condition_keys;
 
 pub(super) struct ClientView<'a> {
     pub(super) gateway: &'a Gateway,

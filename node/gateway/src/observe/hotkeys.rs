@@ -13,7 +13,7 @@ use quoris_shard_api::CommandInfo;
 use tokio::time::Instant;
 
 use super::slots::ResourceUsage;
-use crate::process::CpuUse;
+use crate::telemetry::process::CpuUse;
 
 /// The table is pruned to at most this many keys when it exceeds twice as many.
 const KEYS_RETAINED: usize = 2000;

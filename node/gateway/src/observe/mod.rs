@@ -4,6 +4,8 @@
 //! The hot path makes one cheap check per command, [`Instruments::should_record`]. Everything
 //! behind it is rare.
 
+pub mod client_info;
+pub(crate) mod command_timer;
 pub mod hotkeys;
 pub mod large;
 pub mod latency;
@@ -33,10 +35,10 @@ use tokio::time::Instant;
 use traces::Traces;
 
 use crate::clients::Clients;
-use crate::process::{NoProcess, Process};
+use crate::net::socket::Ports;
 use crate::session::Session;
-use crate::socket::Ports;
-use crate::stats::Stats;
+use crate::telemetry::process::{NoProcess, Process};
+use crate::telemetry::stats::Stats;
 
 /// If the slow log threshold is below this, cheap commands are timed individually too.
 const FINE_TIMING_THRESHOLD_US: u64 = 1000;
@@ -354,7 +356,7 @@ impl Instruments {
     }
 
     /// Returns the current memory usage and updates the peak. `now_ms` is Unix time.
-    pub fn measure_memory(&self, now_ms: u64) -> crate::process::MemoryUse {
+    pub fn measure_memory(&self, now_ms: u64) -> crate::telemetry::process::MemoryUse {
         let memory = self.process.borrow().memory();
         if memory.allocated > self.memory_peak.get() || self.memory_peak_ms.get() == 0 {
             self.memory_peak.set(self.memory_peak.get().max(memory.allocated));

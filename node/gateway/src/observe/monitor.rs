@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::redact::redacted;
 use super::{ExecutedCommand, Instruments, Source};
 use crate::clients::Clients;
-use crate::remote::{self, CallError};
+use crate::net::remote::{self, CallError};
 use crate::session::{CloseState, Session};
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use super::{ExecutedCommand, Instruments, Source};
 use crate::session::Session;
-use crate::trace::{Trace, TraceParent, TraceStage};
+use crate::telemetry::trace::{Trace, TraceParent, TraceStage};
 
 /// Minimum time between traces of slow commands, since a slow disk makes every command slow.
 const SLOW_TRACE_INTERVAL: Duration = Duration::from_millis(100);

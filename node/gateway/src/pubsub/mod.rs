@@ -1,4 +1,5 @@
-//! Pub/sub: this node's subscriptions and the routing of messages between nodes.
+//! Pub/sub: this node's subscriptions and the routing of messages between nodes. Keyspace
+//! [`notifications`] and the invalidations of client [`tracking`] are push messages too.
 //!
 //! # On one node
 //!
@@ -39,10 +40,12 @@ mod gaps;
 mod holds;
 mod hub;
 mod message;
+pub(crate) mod notifications;
 mod patterns;
 mod peer;
 mod relay;
 mod source;
+pub(crate) mod tracking;
 
 use std::cell::{Cell, LazyCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

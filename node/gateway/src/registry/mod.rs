@@ -1,5 +1,6 @@
 //! The command table: the engine's commands and those that the node handles itself.
 
+pub mod node_error;
 mod renamed;
 mod scope;
 

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use crate::unauthenticated::UnauthenticatedGuard;
+use crate::session::unauthenticated::UnauthenticatedGuard;
 use crate::users::{DEFAULT_USER, User};
 
 /// Which commands a client may run.

@@ -14,6 +14,7 @@ mod replica_link;
 mod subscriptions;
 mod tracking;
 mod transport;
+pub(crate) mod unauthenticated;
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -40,8 +41,8 @@ pub use self::subscriptions::{Kind, Subscriptions};
 pub use self::tracking::{ClientTracking, Mode, Options};
 pub(crate) use self::transport::HoldReason;
 pub use self::transport::{CloseState, Transport};
+use crate::net::socket::Socket;
 use crate::routing::Addressing;
-use crate::socket::Socket;
 
 /// Size of the read buffer that all connections share.
 pub(crate) const READ_BUFFER_BYTES: usize = 64 * 1024;

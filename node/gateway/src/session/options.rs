@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use quoris_resp::Protocol;
 
-use crate::trace::TraceParent;
+use crate::telemetry::trace::TraceParent;
 
 /// Which replies a client wants (`CLIENT REPLY`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

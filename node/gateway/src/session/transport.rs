@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use quoris_resp::{Protocol, Writer};
 
-use crate::socket::Socket;
+use crate::net::socket::Socket;
 
 /// Sent bytes may stay at the front of the output buffer up to this size before it is compacted.
 const SENT_PREFIX_BYTES_MAX: usize = 64 * 1024;

@@ -6,7 +6,7 @@ use quoris_engine::options::Keyword;
 use quoris_engine::spec::{integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result, error, options};
 use quoris_gateway::Outcome;
-use quoris_gateway::client_info::write_client_line;
+use quoris_gateway::observe::client_info::write_client_line;
 use quoris_gateway::registry::{Merge, NodeReply, Required};
 use quoris_gateway::session::Session;
 use quoris_resp::{Reply, Writer};

@@ -4,6 +4,9 @@
 //! the node thread, the one thread that executes commands, so it uses `Cell` and `RefCell` instead
 //! of locks.
 
+pub(crate) mod chunk;
+pub(crate) mod scripts;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
@@ -21,27 +24,27 @@ use quoris_shard_api::{CommandInfo, ShardService, UnblockReason};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::chunk::Chunk;
+use self::scripts::NodeScriptHooks;
 use crate::acl::{Acl, AclParts};
-use crate::chunk::Chunk;
-use crate::client_info::LineContext;
 use crate::clients::Clients;
-use crate::cross_slot::CrossSlotStats;
+use crate::clients::parking::ParkedClients;
+use crate::clients::tasks::Tasks;
 use crate::hooks::{NodeCommands, Outcome, RedisReplicas};
-use crate::min_replicas::MinReplicas;
-use crate::node_error;
-use crate::notifications::Notifications;
+use crate::net::socket::Ports;
+use crate::net::tls::Tls;
+use crate::observe::client_info::LineContext;
 use crate::observe::{ExecutedCommand, Instruments, Source};
-use crate::parking::ParkedClients;
+use crate::pubsub::notifications::Notifications;
+use crate::pubsub::tracking::{Redirects, Tracking};
 use crate::pubsub::{Hub, PubSub};
+use crate::registry::node_error;
 use crate::registry::{CommandEntry, Registry, RenameError, RenamedCommands};
+use crate::routing::cross_slot::CrossSlotStats;
+use crate::routing::min_replicas::MinReplicas;
 use crate::routing::{KeySlots, Routes, Routing};
-use crate::scripts::NodeScriptHooks;
 use crate::session::{READ_BUFFER_BYTES, Session};
-use crate::socket::Ports;
-use crate::stats::Stats;
-use crate::tasks::Tasks;
-use crate::tls::Tls;
-use crate::tracking::{Redirects, Tracking};
+use crate::telemetry::stats::Stats;
 use crate::users::AclTable;
 
 /// The components that serve a node's clients. Each holds the components that it needs; only

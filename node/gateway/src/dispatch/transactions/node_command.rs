@@ -8,8 +8,8 @@ use quoris_resp::Writer;
 
 use crate::gateway::Gateway;
 use crate::hooks::Outcome;
-use crate::node_error;
 use crate::registry::CommandEntry;
+use crate::registry::node_error;
 use crate::session::Session;
 
 impl Gateway {

@@ -1,6 +1,9 @@
 //! The gateway's implementation of [`Frontend`]: the callbacks through which the shard delivers
 //! replies and events.
 
+pub(crate) mod flush;
+mod replies;
+
 use std::rc::Rc;
 
 use quoris_engine::effects::Effect;
@@ -13,12 +16,12 @@ use quoris_shard_api::{
 };
 use tokio::time::Instant;
 
+use self::replies::Replies;
 use crate::forwarding::feed;
 use crate::gateway::Gateway;
-use crate::node_error;
+use crate::gateway::scripts::HeldCalls;
 use crate::observe::ExecutedCommand;
-use crate::replies::Replies;
-use crate::scripts::HeldCalls;
+use crate::registry::node_error;
 use crate::session::{CloseState, ConnectionState, Kind, Proxy, Session};
 
 impl Client for Session {

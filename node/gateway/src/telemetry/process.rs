@@ -9,7 +9,7 @@ use std::time::Duration;
 use quoris_cluster::{AttributedMemory, ProcessMemory};
 use quoris_config::LogLevel;
 
-use crate::trace::Trace;
+use crate::telemetry::trace::Trace;
 
 /// Memory usage in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -15,9 +15,9 @@ use quoris_topology::NodeId;
 
 use super::send::{Invalidation, report_broken_redirect, send_to_target};
 use crate::clients::Clients;
-use crate::remote::{self, CallError};
+use crate::clients::tasks::Tasks;
+use crate::net::remote::{self, CallError};
 use crate::session::Session;
-use crate::tasks::Tasks;
 
 #[derive(Default)]
 struct Queue {

@@ -6,8 +6,8 @@ use quoris_topology::format::Liveness;
 use quoris_topology::{EndpointType, NodeId};
 
 use crate::gateway::Gateway;
+use crate::net::socket::host_and_port;
 use crate::session::Endpoint;
-use crate::socket::host_and_port;
 
 /// A node with a standalone or a Sentinel port.
 pub(super) struct Instance {

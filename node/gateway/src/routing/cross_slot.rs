@@ -8,7 +8,7 @@ use quoris_engine::{CommandError, Slot};
 use quoris_topology::health::CrossSlotCount;
 use quoris_types::colocation::{Colocation, PREFIX_BYTES_MAX, Scope};
 
-use crate::node_error;
+use crate::registry::node_error;
 
 /// The limit on the prefixes that are counted. Further requests count for their database.
 const PREFIXES_MAX: usize = 64;

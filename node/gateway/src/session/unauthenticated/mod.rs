@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 pub use self::eviction_queue::EvictionQueue;
 use crate::session::Session;
-use crate::stats::Stats;
+use crate::telemetry::stats::Stats;
 
 /// Buffered input per connection that is not charged to the shared limit: enough for a typical
 /// `AUTH` or TLS handshake.

@@ -10,10 +10,10 @@ use quoris_shard_api::{Call, ItemKind, Outcome, Rejection, ReplySink};
 use tokio::time::Instant;
 
 use crate::clients::{LARGE_OUTPUT_BYTES, OUTPUT_PAUSE_BYTES};
-use crate::command_timer::CommandTimer;
 use crate::gateway::Gateway;
-use crate::node_error;
 use crate::observe::ExecutedCommand;
+use crate::observe::command_timer::CommandTimer;
+use crate::registry::node_error;
 use crate::registry::{MultiRole, Pipelining};
 use crate::session::{Session, apply_reply_mode};
 

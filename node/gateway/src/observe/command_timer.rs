@@ -9,7 +9,7 @@ use quoris_shard_api::{CommandInfo, ItemKind};
 use tokio::time::Instant;
 
 use crate::observe::Instruments;
-use crate::stats::Stats;
+use crate::telemetry::stats::Stats;
 
 /// Maximum number of cheap commands that share one clock reading.
 const GROUP_SIZE: usize = 16;

@@ -15,11 +15,11 @@ use quoris_resp::Writer;
 use tokio::time::Instant;
 
 use super::HeldCalls;
-use crate::cross_slot::{self, KeySet};
 use crate::gateway::Gateway;
 use crate::hooks::Outcome;
-use crate::node_error;
 use crate::observe::{ExecutedCommand, Source};
+use crate::registry::node_error;
+use crate::routing::cross_slot::{self, KeySet};
 use crate::session::{Kind, Session};
 
 /// Number of cheap calls that share one measurement.

@@ -4,6 +4,9 @@
 //! The routes are backed by the topology, this node's copy of the cluster metadata: see
 //! [`quoris_cluster`].
 
+pub(crate) mod cross_slot;
+pub(crate) mod min_replicas;
+
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use quoris_proto::forwarding as wire;
 use quoris_shard_api::{CommandInfo, Keys};
 use quoris_types::RaftId;
 
-use crate::node_error;
+use crate::registry::node_error;
 
 /// Routing queries against the topology.
 pub trait Routes {

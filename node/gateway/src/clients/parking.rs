@@ -11,8 +11,8 @@ use quoris_cluster::Cluster;
 use quoris_shard_api::Leadership;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::clients::tasks::Tasks;
 use crate::session::{ConnectionState, Session};
-use crate::tasks::Tasks;
 
 /// Retry interval for requests that wait for a leader. They are also retried on every leadership
 /// change.

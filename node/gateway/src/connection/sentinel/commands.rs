@@ -13,7 +13,7 @@ use super::instances::{Instance, instances};
 use crate::acl::{Context, Reason};
 use crate::dispatch::{Progress, is_http};
 use crate::gateway::Gateway;
-use crate::node_error;
+use crate::registry::node_error;
 use crate::session::{
     CloseState, Confirmation, Input, Kind, Origin, SentinelSubscriptions, Session,
 };

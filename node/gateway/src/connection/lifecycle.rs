@@ -9,10 +9,12 @@ use quoris_shard_api::UnblockReason;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::{release, sentinel};
+use crate::forwarding;
+use crate::frontend::flush;
 use crate::gateway::Gateway;
 use crate::pubsub::{self, InboundStreams};
 use crate::session::Session;
-use crate::{flush, forwarding, release, sentinel};
 
 /// How long [`Gateway::close`] waits for the connection tasks.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,0 +1,5 @@
+//! Transports: the sockets and TLS of clients, and calls to other gateways.
+
+pub mod remote;
+pub(crate) mod socket;
+pub(crate) mod tls;
