@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::checks::{Access, Checked, Refusal, Subject};
 use super::transaction::stays_read_only;
+use super::transactions::SETTING_COMMAND;
 use crate::gateway::Gateway;
 use crate::gateway::chunk::ParsedCommand;
 use crate::hooks::Outcome;
@@ -580,8 +581,12 @@ impl<'a> Runner<'a> {
                     }),
                     None => self.write_internal(&command),
                 }
-                // The checks of later commands may depend on it.
-                StepResult::ParkAfter(ConnectionState::Batch)
+                // The checks of later commands may depend on a setting.
+                if command[0] == SETTING_COMMAND.as_bytes() {
+                    StepResult::ParkAfter(ConnectionState::Batch)
+                } else {
+                    StepResult::Next
+                }
             }
             Err(error) => {
                 output.truncate(reply_start);
