@@ -166,6 +166,19 @@ fn check_redirects(cluster: &Cluster) {
 }
 
 #[test]
+fn monitor_shows_the_node_commands_of_transactions() {
+    let cluster = start(1, 3, &[]);
+    let [mut client, mut monitor, _] = connect_to_each(&cluster);
+    assert_eq!(monitor.call("MONITOR"), "OK");
+    for other in ["PING", "GET a", "SET a 1"] {
+        client.call(&format!("MULTI; {other}; ECHO inside; EXEC; ECHO after"));
+        let lines =
+            std::iter::repeat_with(|| monitor.read(1)).take_while(|it| !it.contains("after"));
+        assert_eq!(lines.filter(|it| it.contains("inside")).count(), 1, "{other}");
+    }
+}
+
+#[test]
 fn hung_node_is_reported_and_stopped_node_is_skipped() {
     let mut cluster = start(1, 3, &[]);
     let [first, _, last] = cluster.members_of("a")[..] else { panic!("there are three nodes") };

@@ -18,6 +18,7 @@ use crate::acl::Requirement;
 use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::dispatch::transactions::{SETTING_COMMAND, as_replicated_write, parse_conditions};
 use crate::gateway::chunk::ParsedCommand;
+use crate::observe::ExecutedCommand;
 use crate::registry::node_error;
 use crate::registry::{CommandEntry, MultiRole};
 use crate::session::{ConnectionState, apply_reply_mode};
@@ -397,8 +398,10 @@ impl Runner<'_> {
                 self.execute_queued_read(request.db, entry, request.args, output);
             } else {
                 self.timer.before_command(entry);
-                self.gateway.run_at_delivery(self.session, entry, request.args, output);
-                self.timer.after_command(entry);
+                let (session, args, db) = (self.session, request.args, request.db);
+                self.gateway.run_at_delivery(session, entry, args, output);
+                let duration = self.timer.after_command(entry);
+                self.gateway.after_command(&ExecutedCommand { session, entry, args, db, duration });
             }
             if output.len() > OUTPUT_PAUSE_BYTES {
                 self.gateway.clients.check_output(self.session, output);

@@ -210,7 +210,9 @@ fn complete_part<'a>(
         Part::Leader | Part::Publish => writer.raw(element),
         Part::Error(error) => writer.error(error.as_str()),
         Part::Gateway => {
-            run_node_command(gateway, session, entry, request.args, output);
+            let (args, db) = (request.args, request.db);
+            let duration = run_node_command(gateway, session, entry, args, output);
+            gateway.after_command(&ExecutedCommand { session, entry, args, db, duration });
         }
     }
     elements
