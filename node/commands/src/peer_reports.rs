@@ -51,9 +51,12 @@ impl PeerReports {
             peer.call.get_or_insert_with(|| {
                 (Instant::now() + WAIT_MAX, fetch(gateway, node, Rc::clone(shared)).shared())
             });
-            if gateway.cluster.monitor.health_of(node).liveness == Liveness::Alive
-                && peer.recent() != Some(&Err(CallError::Unreachable))
-            {
+            let liveness = gateway.cluster.monitor.health_of(node).liveness;
+            if liveness == Liveness::Failed {
+                // No client waits for the call, so an earlier report would hide the failure.
+                peer.latest.take_if(|(_, result)| result.is_ok());
+            }
+            if liveness == Liveness::Alive && peer.recent() != Some(&Err(CallError::Unreachable)) {
                 calls.extend(peer.call.clone());
             }
         }

@@ -179,6 +179,19 @@ fn monitor_shows_the_node_commands_of_transactions() {
 }
 
 #[test]
+fn first_info_after_a_failure_omits_the_node() {
+    let mut cluster = start(1, 3, &[]);
+    let [first, _, last] = cluster.members_of("a")[..] else { panic!("there are three nodes") };
+    let mut client = connect(&cluster, first);
+    wait_for_parts(&mut client, "INFO clients", &["quoris_missing_nodes:0"]);
+    cluster.nodes[last].kill();
+    let mut admin = Client::connect(cluster.nodes[first].address());
+    wait_for_parts(&mut admin, "CLUSTER NODES", &[",fail "]);
+    let reply = client.call("INFO clients");
+    assert!(reply.contains("quoris_missing_nodes:1"), "{reply}");
+}
+
+#[test]
 fn hung_node_is_reported_and_stopped_node_is_skipped() {
     let mut cluster = start(1, 3, &[]);
     let [first, _, last] = cluster.members_of("a")[..] else { panic!("there are three nodes") };
