@@ -117,6 +117,10 @@ fn check_clients(cluster: &Cluster) {
     assert!(clients[2].call("CLIENT INFO").contains(" watch=0 "));
     let ids = clients.each_mut().map(|client| client.call("CLIENT ID"));
     assert!(ids.iter().all(|id| id.parse::<u64>().unwrap() < 1 << 53));
+    let requested = [2, 0, 1, 2].map(|index| ids[index].as_str());
+    let list = admin.call(&format!("CLIENT LIST ID {}", requested.join(" ")));
+    let listed: Vec<_> = list.split_whitespace().filter_map(|it| it.strip_prefix("id=")).collect();
+    assert_eq!(listed, requested);
     for (client, id) in clients.iter_mut().zip(&ids) {
         client.send("BLPOP queue 0");
         wait_for_parts(&mut admin, &format!("CLIENT LIST ID {id}"), &["flags=b"]);

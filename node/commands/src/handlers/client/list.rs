@@ -1,5 +1,6 @@
 //! CLIENT LIST and CLIENT INFO.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quoris_engine::options::Keyword;
@@ -85,7 +86,15 @@ fn write_client_lines(
     Ok(Outcome::Done)
 }
 
-fn merge_lists(_: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
-    let append = |text: String, node: NodeReply| text + node.reply.as_str().unwrap_or_default();
-    merge::text(replies.into_iter().fold(String::new(), append))
+fn merge_lists(args: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
+    let texts = replies.iter().filter_map(|node| node.reply.as_str());
+    if !args.try_get(2).is_some_and(|filter| filter.eq_ignore_ascii_case(b"id")) {
+        return merge::text(texts.collect());
+    }
+    // The lines follow the order of the arguments.
+    let lines: BTreeMap<&[u8], &str> = texts
+        .flat_map(|text| text.split_inclusive('\n'))
+        .filter_map(|line| Some((line.strip_prefix("id=")?.split_once(' ')?.0.as_bytes(), line)))
+        .collect();
+    merge::text(args.from(3).filter_map(|id| lines.get(id).copied()).collect())
 }
