@@ -54,6 +54,7 @@ fn settings_take_effect_on_all_nodes_or_on_none() {
 
     let port = format!("cluster port ({} on", cluster.nodes[first].address().port());
     for (commands, error) in [
+        ("CONFIG SET hz 30 timeout", "ERR syntax error"),
         ("CONFIG SET hz 30 timeout x", "couldn't be parsed"),
         ("CONFIG SET hz 30 cluster-zone a", &port),
         ("CONFIG SET tls-cert-file a", &port),

@@ -172,7 +172,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     }
     let values: Vec<&[u8]> = args.from(2).collect();
     let (pairs, []) = values.as_chunks::<2>() else {
-        return Err(CommandError::arity("config|set"));
+        return Err(quoris_engine::error::SYNTAX);
     };
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
     let in_exec = cx.session.in_exec.get();
