@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicBool;
 
-use quoris_tests::client::{info, query_text};
+use quoris_tests::client::query_text;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
@@ -325,13 +325,13 @@ fn scripts_cannot_act_on_one_shard_of_a_distributed_database() {
     // A colocated database does not need the other shard to load its scripts.
     let is_on_first = slot_of(&cluster, "db 1").parse::<u16>().expect("a slot") < 8192;
     let owner = cluster.leader_of(if is_on_first { "b" } else { "a" });
-    cluster.nodes[1 - owner].kill();
-    wait::until("the gateway has noticed", || {
-        info::<u8>(cluster.nodes[owner].address(), "quoris_forwarding_connected")
-            .filter(|it| *it == 0)
-    });
     let client = &mut connect(&cluster, owner);
     client.call("SELECT 1");
+    cluster.nodes[1 - owner].signal("-STOP");
+    // The gateway has not noticed the failure yet.
+    let sha = client.call("SCRIPT LOAD 'return 6'");
+    assert_eq!(client.call(&format!("EVALSHA {sha} 0")), "6");
+    cluster.nodes[1 - owner].kill();
     let sha = client.call("SCRIPT LOAD 'return 7'");
     assert_eq!(client.call(&format!("SCRIPT EXISTS {sha}; EVALSHA {sha} 0")), "[1]; 7");
 }

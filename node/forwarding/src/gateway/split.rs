@@ -50,8 +50,8 @@ enum Coverage {
     Keys { width: usize, remaining: Vec<usize>, parts: Parts<Vec<usize>> },
     /// These slots, starting with the lowest from `first`.
     Slots { first: u16, remaining: SlotSet, parts: Parts<SlotSet> },
-    /// All shards, including those without slots.
-    Shards { done: Vec<ShardId> },
+    /// All shards, including those without slots. If one is `required`, the others may be skipped.
+    Shards { done: Vec<ShardId>, required: Option<ShardId> },
     /// One step of `SCAN`, limited to the consecutive slots of one shard.
     Cursor { first: Slot, last: Slot },
 }
@@ -126,7 +126,23 @@ impl Split {
             ShardMerge::OneSucceeded => Merge::FirstSuccess,
             ShardMerge::LogicalAnd => Merge::All(Vec::new()),
         };
-        Split::new(Coverage::Shards { done: Vec::new() }, merge)
+        Split::new(Coverage::Shards { done: Vec::new(), required: None }, merge)
+    }
+
+    /// Splits a command for all shards whose effect matters only on `shard`.
+    pub fn requiring_only(shard: ShardId) -> Self {
+        Split::new(Coverage::Shards { done: Vec::new(), required: Some(shard) }, Merge::Last)
+    }
+
+    /// Leaves out a shard, or returns false if it is required.
+    pub(super) fn skip(&mut self, shard: ShardId) -> bool {
+        match &mut self.coverage {
+            Coverage::Shards { done, required: Some(required) } if *required != shard => {
+                done.push(shard);
+                true
+            }
+            _ => false,
+        }
     }
 
     fn new(coverage: Coverage, merge: Merge) -> Self {
@@ -218,7 +234,11 @@ impl Split {
                 }
                 parts.keys().map(|shard| (*shard, None)).collect()
             }
-            Coverage::Shards { done } => {
+            Coverage::Shards { done, required } => {
+                if required.take_if(|shard| topology.shard(*shard).is_none()).is_some() {
+                    // Its data has moved to some other shard.
+                    done.clear();
+                }
                 let due = topology.shards().iter().filter(|it| !done.contains(&it.id));
                 due.take(if is_sequential { 1 } else { usize::MAX })
                     .map(|it| (Some(it.id), None))
@@ -241,9 +261,11 @@ impl Split {
 
     /// Records a shard's reply, unless its part has been discarded.
     pub(super) fn on_reply(&mut self, shard: ShardId, reply: &[u8]) {
-        let mut keys = Vec::new();
+        let (mut keys, is_error) = (Vec::new(), matches!(reply, [b'-' | b'!', ..]));
+        if self.is_final || is_error && self.skip(shard) {
+            return;
+        }
         match &mut self.coverage {
-            _ if self.is_final => return,
             Coverage::Keys { remaining, parts, .. } => {
                 let Some(part) = parts.remove(&Some(shard)) else { return };
                 remaining.retain(|index| part.binary_search(index).is_err());
@@ -253,11 +275,10 @@ impl Split {
                 let Some(part) = parts.remove(&Some(shard)) else { return };
                 remaining.remove_all(&part);
             }
-            Coverage::Shards { done } => done.push(shard),
+            Coverage::Shards { done, .. } => done.push(shard),
             Coverage::Cursor { .. } => {}
         }
         self.bytes += reply.len();
-        let is_error = matches!(reply, [b'-' | b'!', ..]);
         self.is_final = match self.merge {
             Merge::FirstSuccess => !is_error,
             Merge::FirstNotNull => !matches!(reply, b"$-1\r\n" | b"_\r\n"),

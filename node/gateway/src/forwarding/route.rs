@@ -58,9 +58,13 @@ impl Environment for ClientView<'_> {
         let mut extent = Extent::of(gateway, commands, db, topology.colocation());
         // The scripts of a colocated database run on one shard, and must not depend on the others.
         if extent.last.is_some_and(loads_script)
-            && topology.colocation().database_slot(db).is_some()
-            && !reaches_all_shards(gateway, forwarder, &topology)
+            && let Some(slot) = topology.colocation().database_slot(db)
         {
+            if let Some(shard) = topology.shard_of(slot)
+                && reaches_all_shards(gateway, forwarder, &topology)
+            {
+                return Route::Split(Box::new(Split::requiring_only(shard.id)));
+            }
             extent.keys.add(db, b"");
         }
         if let Some(split) = extent.split(gateway, commands) {

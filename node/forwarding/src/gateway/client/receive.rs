@@ -126,6 +126,10 @@ impl Client {
 
     pub fn on_stream_lost(&mut self, shard: ShardId) {
         self.proxies.retain(|proxy| proxy.shard != shard);
+        if self.pipeline.split.as_mut().is_some_and(|split| split.skip(shard)) {
+            self.take_request(shard);
+            self.stop_waiting_for(shard);
+        }
         self.requests.iter_mut().for_each(|it| it.is_in_doubt |= it.shard == shard);
         self.invalidate(&[]);
     }
