@@ -167,6 +167,10 @@ fn check_redirects(cluster: &Cluster) {
     reader.call("GET a");
     assert_eq!(writer.call(&format!("CLIENT KILL ID {id}; SET a 1")), "1; OK");
     assert_eq!(reader.read(1), format!("[tracking-redir-broken {id}]"));
+    let mut client = connect(cluster, 0);
+    let id = client.call("CLIENT ID");
+    let reply = client.call(&format!("MULTI; CLIENT TRACKING ON REDIRECT {id}; EXEC"));
+    assert!(reply.contains("cannot be part of a transaction"), "{reply}");
 }
 
 #[test]

@@ -3,9 +3,9 @@
 use quoris_engine::options::{self, OptionParser};
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
-use quoris_gateway::Outcome;
 use quoris_gateway::registry::Required;
 use quoris_gateway::session::{ClientTracking, Mode, Options};
+use quoris_gateway::{Outcome, node_error};
 use quoris_resp::{Reply, Writer, encode_command};
 use quoris_shard_api::parse_spans;
 
@@ -205,6 +205,10 @@ fn tracking(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         b"on" => {
             cx.gateway.clients.admit_client_state(cx.session, &args)?;
             let options = raw.validate(cx.session.tracking.borrow().as_deref())?;
+            // The reply must not depend on whether the target happens to share the gateway.
+            if options.redirect != 0 && cx.spans_nodes() && cx.session.in_exec.get() {
+                return Err(node_error::NOT_IN_EXEC);
+            }
             if options.redirect != 0 && !is_local(options.redirect) {
                 return cx.defer(async move |cx| redirect_to_other_node(cx, options).await);
             }
