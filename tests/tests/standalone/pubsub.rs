@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quoris_tests::node::Node;
 use quoris_tests::wait;
 use tokio::time::Instant;
 
@@ -63,6 +64,20 @@ fn replies_wait_for_other_gateways_but_commands_do_not() {
         (are_counted == [true; 4]).then_some(())
     });
     assert_eq!(publisher.call("EVAL \"return redis.call('PUBLISH', 'news', 0)\" 0"), "1");
+}
+
+#[test]
+fn own_message_precedes_the_end_of_its_subscription() {
+    let node = Node::start_gateway(&[]);
+    for mut client in [node.address(), node.standalone_address()].map(Client::connect) {
+        client.call("HELLO 3; SUBSCRIBE news");
+        client.send("MULTI; PUBLISH news 1; EXEC; UNSUBSCRIBE news");
+        assert_eq!(client.read(5), "OK; QUEUED; [1]; [message news 1]; [unsubscribe news 0]");
+
+        client.call("SUBSCRIBE news");
+        client.send("CLIENT REPLY SKIP; PUBLISH news 2; RESET");
+        assert_eq!(client.read(2), "[message news 2]; RESET");
+    }
 }
 
 #[test]

@@ -529,6 +529,13 @@ impl<'a> Runner<'a> {
         }
         self.count_command(entry);
         self.session.activity.last_command.set(self.last_command);
+        if self.session.is_subscriber() {
+            // This command may end the subscription or change the protocol, so it must follow the
+            // messages that the pipeline has sent to its own client.
+            let messages = self.session.transport.take_output();
+            Writer::new(output, self.session.options.protocol.get()).raw(&messages);
+            self.gateway.clients.recycle_buffer(messages);
+        }
         let reply_start = output.len();
         let limit = self.gateway.service.output_bytes_max();
         let mut reply = Writer::new(output, self.session.options.protocol.get()).with_limit(limit);
