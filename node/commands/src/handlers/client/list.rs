@@ -88,7 +88,7 @@ fn write_client_lines(
 
 fn merge_lists(args: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
     let texts = replies.iter().filter_map(|node| node.reply.as_str());
-    if !args.try_get(2).is_some_and(|filter| filter.eq_ignore_ascii_case(b"id")) {
+    if !matches!(args.try_get(2).map(Keyword::new).as_deref(), Some(b"id")) {
         return merge::text(texts.collect());
     }
     // The lines follow the order of the arguments.
