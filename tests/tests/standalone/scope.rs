@@ -174,6 +174,13 @@ fn check_redirects(cluster: &Cluster) {
 }
 
 #[test]
+fn scripts_cannot_run_commands_for_all_nodes() {
+    let cluster = start(1, 3, &[]);
+    let reply = connect(&cluster, 0).call("EVAL \"return redis.pcall('SLOWLOG', 'LEN')\" 0");
+    assert_eq!(reply, "ERR This Redis command is not allowed from script");
+}
+
+#[test]
 fn monitor_shows_the_node_commands_of_transactions() {
     let cluster = start(1, 3, &[]);
     let [mut client, mut monitor, _] = connect_to_each(&cluster);

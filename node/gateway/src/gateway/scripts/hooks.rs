@@ -249,15 +249,16 @@ impl ScriptHooks for NodeScriptHooks {
         let outcome = gateway.run_node_command(entry, &session, args, reply);
         session.options.db.set(session_db);
         session.in_exec.set(was_in_exec);
-        match outcome? {
-            Outcome::Done | Outcome::Pushed => {
+        match outcome {
+            Ok(Outcome::Done | Outcome::Pushed) => {
                 // Some commands, such as `CLIENT REPLY OFF`, write no reply.
                 if reply.mark() == mark {
                     reply.null();
                 }
                 Ok(())
             }
-            Outcome::Close | Outcome::Async(_) | Outcome::Write(_) => Err(node_error::NOT_IN_EXEC),
+            Err(error) if error != node_error::NOT_IN_EXEC => Err(error),
+            _ => Err(rejections::NOT_ALLOWED),
         }
     }
 }
