@@ -21,12 +21,12 @@ mod acl;
 mod admission;
 mod checks;
 mod forward;
+mod multi;
 mod pipelining;
 mod remote;
 mod route;
 mod run;
 mod script;
-mod transaction;
 pub mod transactions;
 
 use std::rc::Rc;

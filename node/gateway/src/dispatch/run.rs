@@ -19,7 +19,7 @@ use quoris_shard_api::{
 use tokio::time::Instant;
 
 use super::checks::{Access, Checked, Refusal, Subject};
-use super::transaction::stays_read_only;
+use super::multi::stays_read_only;
 use super::transactions::SETTING_COMMAND;
 use crate::gateway::Gateway;
 use crate::gateway::chunk::ParsedCommand;
