@@ -581,20 +581,7 @@ impl<'a> Runner<'a> {
                     );
                 StepResult::ParkAfter(ConnectionState::AsyncCommand { completes_after_eof })
             }
-            Ok(Outcome::Write(command)) => {
-                match self.session.standalone() {
-                    Some(client) => self.collect(client, entry, UnitKind::Write, |out| {
-                        encode_command(out, command.iter().map(Vec::as_slice));
-                    }),
-                    None => self.write_internal(&command),
-                }
-                // The checks of later commands may depend on a setting.
-                if command[0] == SETTING_COMMAND.as_bytes() {
-                    StepResult::ParkAfter(ConnectionState::Batch)
-                } else {
-                    StepResult::Next
-                }
-            }
+            Ok(Outcome::Write(command)) => self.complete_with_write(entry, &command),
             Err(error) => {
                 output.truncate(reply_start);
                 Writer::new(output, self.session.options.protocol.get()).error(error.as_str());
@@ -602,6 +589,22 @@ impl<'a> Runner<'a> {
                 apply_reply_mode(self.session, output, reply_start);
                 StepResult::Next
             }
+        }
+    }
+
+    /// Submits the internal write that completes a node command.
+    fn complete_with_write(&mut self, entry: &CommandEntry, command: &[Vec<u8>]) -> StepResult {
+        match self.session.standalone() {
+            Some(client) => self.collect(client, entry, UnitKind::Write, |out| {
+                encode_command(out, command.iter().map(Vec::as_slice));
+            }),
+            None => self.write_internal(command),
+        }
+        // The checks of later commands may depend on a setting.
+        if command[0] == SETTING_COMMAND.as_bytes() {
+            StepResult::ParkAfter(ConnectionState::Batch)
+        } else {
+            StepResult::Next
         }
     }
 

@@ -87,13 +87,14 @@ fn write_client_lines(
 }
 
 fn merge_lists(args: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
-    let texts = replies.iter().filter_map(|node| node.reply.as_str());
+    let append = |text: String, node: NodeReply| text + node.reply.as_str().unwrap_or_default();
+    let text = replies.into_iter().fold(String::new(), append);
     if !matches!(args.try_get(2).map(Keyword::new).as_deref(), Some(b"id")) {
-        return merge::text(texts.collect());
+        return merge::text(text);
     }
     // The lines follow the order of the arguments.
-    let lines: BTreeMap<&[u8], &str> = texts
-        .flat_map(|text| text.split_inclusive('\n'))
+    let lines: BTreeMap<&[u8], &str> = text
+        .split_inclusive('\n')
         .filter_map(|line| Some((line.strip_prefix("id=")?.split_once(' ')?.0.as_bytes(), line)))
         .collect();
     merge::text(args.from(3).filter_map(|id| lines.get(id).copied()).collect())
