@@ -78,7 +78,7 @@ impl Stream {
     }
 }
 
-/// What the caller must do about a leader's message.
+/// The caller's action after a leader's message.
 pub enum Event {
     /// Pass it to [`Client::on_message`].
     Client(ClientId, leader_message::Body),
@@ -88,7 +88,7 @@ pub enum Event {
     Publication(wire::Publication),
 }
 
-/// What a new stream reveals about the previous ones.
+/// The outcomes of earlier requests, as a new stream reports them.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Settlement {
     shard: ShardId,

@@ -121,7 +121,7 @@ pub enum Part {
     Error(CommandError),
 }
 
-/// What the caller must do for a client.
+/// An action that the caller must perform for a client.
 pub enum Effect {
     /// Append the encoded replies to `count` units.
     Replies {

@@ -25,7 +25,7 @@ use crate::channel::{Link, Message as _, Sender};
 /// The gateway starts no large request while those that wait for its backlog take more than this.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
-/// What the caller must do about a gateway's message.
+/// The caller's action after a gateway's message.
 pub enum Event {
     /// Create or update the client's proxy.
     Configure(wire::Settings),

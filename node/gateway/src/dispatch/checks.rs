@@ -55,7 +55,7 @@ pub(super) enum Subject<'a> {
     },
 }
 
-/// What a request does if it passes.
+/// The properties of a request that select its checks.
 #[derive(Clone, Copy)]
 #[expect(clippy::struct_excessive_bools, reason = "the properties are independent")]
 pub(super) struct Access {

@@ -1,4 +1,4 @@
-//! What a command concerns on the standalone port, where the cluster appears as one server.
+//! The scope of a command on the standalone port, where the cluster appears as one server.
 //!
 //! There is no default, so a command cannot answer from the client's gateway by accident. The model
 //! is Redis's `request_policy` and `response_policy` tips, which leave this work to clients. On the

@@ -157,7 +157,7 @@ pub(super) struct SlotRestriction {
     standalone: Option<StandaloneScript>,
 }
 
-/// What the report of a call outside the declared slot needs.
+/// The context for reporting a call outside the declared slot.
 struct StandaloneScript {
     hooks: Rc<dyn ScriptHooks>,
     db: u16,

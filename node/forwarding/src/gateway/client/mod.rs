@@ -35,7 +35,7 @@ const PIPELINE_UNITS_MAX: usize = 1024;
 /// A buffer with more unused capacity is shrunk, because only its length counts as client memory.
 const SPARE_BYTES_MAX: usize = 16 << 10;
 
-/// What a client waits for.
+/// The event that a client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     Idle,

@@ -23,7 +23,7 @@ use crate::gateway::{Forwarder, HELD_BYTES_MAX, Stream};
 /// No further units are sent ahead of an earlier one while this many bytes of replies wait for it.
 const STORED_BYTES_MAX: usize = 1 << 20;
 
-/// What a [`Client`] needs to know about its node and its connection. The client and the
+/// A [`Client`]'s view of its node and its connection. The client and the
 /// [`Forwarder`] are borrowed during these calls.
 pub trait Environment {
     fn now(&self) -> Instant;
