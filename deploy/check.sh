@@ -23,18 +23,19 @@ manifests() {
 # Generated from deploy/helm/quoris by deploy/check.sh --write. For a namespace other than `default`, replace
 # that word in the node names. Before scaling in, run `cluster-cli remove-shard`.
 END
-    render --set auth.existingSecret=quoris
+    render
 }
 
 # Suppresses helm's warnings about the symbolic links to deploy/monitoring.
 render() {
-    helm template quoris "$chart" --namespace default "$@" 2> >(grep -v 'symbolic link' >&2)
+    helm template quoris "$chart" --namespace default --set auth.existingSecret=quoris "$@" \
+        2> >(grep -v 'symbolic link' >&2)
 }
 
 expect_rejected() {
     local expected=$1
     shift
-    if output=$(helm template quoris "$chart" "$@" 2>&1) || ! grep -q "$expected" <<<"$output"; then
+    if output=$(render "$@" 2>&1) || ! grep -q "$expected" <<<"$output"; then
         echo "deploy: the chart does not reject $* with \"$expected\": $output" >&2
         exit 1
     fi
@@ -91,7 +92,8 @@ fi
 if [ "${1:-}" = --write ]; then
     manifests >"$manifest_file"
 fi
-helm lint --strict --quiet "$chart" 2>/dev/null
+helm lint --strict --quiet "$chart" --set auth.existingSecret=quoris 2>/dev/null
+expect_rejected "auth.existingSecret is required" --set auth.existingSecret=
 expect_rejected "multiple of copies" --set pods=4
 expect_rejected "at '/copies'" --set copies=2
 expect_rejected "'podz' not allowed" --set podz=3

@@ -63,8 +63,8 @@ config: ""
 
 auth:
   # An existing Secret with the keys `password` (clients) and `cluster-secret` (the bus), and with
-  # `metrics-password` (without quotes or backslashes) if monitoring is enabled. By default the chart
-  # generates all three and keeps them in a Secret named after the release.
+  # `metrics-password` and `sentinel-password` (letters and digits) if those features are enabled.
+  # Required with `helm template` and Argo CD. Otherwise the chart generates a Secret named after the release.
   existingSecret: ""
 
 placement:

@@ -1,4 +1,15 @@
 {{- if not .Values.auth.existingSecret }}
+{{- /* With access to the API server, even a list without items is not empty. */}}
+{{- if not (lookup "v1" "Secret" .Release.Namespace "") }}
+{{- fail (printf `auth.existingSecret is required without access to the cluster (helm template, --dry-run=client, Argo CD),
+because generated secrets would change at every render. Unless it exists, create the Secret:
+
+  kubectl -n %s create secret generic %s \
+      --from-env-file=<(for key in password cluster-secret metrics-password sentinel-password; do
+          echo "$key=$(openssl rand -hex 32)"; done)
+
+Then set auth.existingSecret=%[2]s` .Release.Namespace (include "quoris.name" .)) }}
+{{- end }}
 {{- /* Upgrades keep the values that were generated at installation. */}}
 {{- $existing := (lookup "v1" "Secret" .Release.Namespace (include "quoris.name" .)).data | default dict }}
 apiVersion: v1
