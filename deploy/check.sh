@@ -101,6 +101,9 @@ expect_rejected "exactly one of backup.url and backup.existingClaim" --set backu
 expect_rejected "at '/backup/url'" --set backup.url=/backups
 expect_rejected "at '/backup/keep'" --set backup.keep=0
 expect_rejected "persistence none" --set 'config=persistence none,archive.existingClaim=archive'
+expect_rejected "at '/podAnnotations/port'" --set podAnnotations.port=1
+expect_rejected "data is already in use" --set 'extraVolumes[0].name=data'
+expect_rejected "no volume named acl" --set 'extraVolumeMounts[0].name=acl,extraVolumeMounts[0].mountPath=/acl'
 expect_rendered 'nodes=1,memory=128' 'memory: 320Mi'
 expect_rendered 'nodes=1,memory=128,config=persistence none' 'memory: 576Mi'
 s3_backup=backup.enabled=true,backup.url=s3://bucket/prefix,backup.existingSecret=s3,archive.existingClaim=archive
@@ -108,6 +111,13 @@ volume_backup=backup.enabled=true,backup.existingClaim=backups
 expect_rendered "$s3_backup" '^kind: CronJob' '- "s3://bucket/prefix"' '- --archive=/archive' '- --archive-dir' \
     'quoris-shrink, quoris-backup]'
 expect_rendered "$volume_backup" '- "/repository"' 'claimName: backups'
+custom=$volume_backup,annotations.owner=shop,podAnnotations.team=cache,podSecurityContext.runAsUser=2000
+custom+=,podSecurityContext.runAsGroup=null,containerSecurityContext.privileged=false
+custom+=',extraVolumes[0].name=acl,extraVolumes[0].secret.secretName=users'
+custom+=',extraVolumeMounts[0].name=acl,extraVolumeMounts[0].mountPath=/acl'
+custom+=',placement.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack'
+expect_rendered "$custom" 'owner: shop' 'team: cache' 'runAsUser: 2000' 'privileged: false' 'secretName: users' \
+    'mountPath: /acl' 'topologyKey: rack'
 # Secure defaults: a NetworkPolicy, no password in arguments, no admin password for Prometheus.
 monitored=$(render --set monitoring.enabled=true)
 monitor=$(render --set monitoring.enabled=true --show-only templates/monitoring.yaml)
@@ -124,7 +134,7 @@ if ! diff -uB "$manifest_file" <(manifests); then
 fi
 if command -v kubectl >/dev/null && kubectl --request-timeout 5s get namespaces >/dev/null 2>&1; then
     for values in "" "nodes=4,copies=1,pods=1" "pods=10,copies=5,storage.className=fast,service.type=LoadBalancer" \
-        "$s3_backup" "$volume_backup"; do
+        "$s3_backup" "$custom"; do
         render --set "$values" | kubectl apply --dry-run=server --validate=strict -f - >/dev/null
     done
     echo "deploy: the API server accepts the manifests"

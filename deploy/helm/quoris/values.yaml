@@ -75,8 +75,35 @@ placement:
   # Pod field that sets `cluster-zone`, the failure domain across which a shard's replicas are spread. Use
   # `metadata.labels['topology.kubernetes.io/zone']` if pods have that label (Kubernetes 1.35 and later).
   zoneField: spec.nodeName
+  # Affinity of the StatefulSet's pods.
+  affinity: {}
+  # These two also apply to the controller and the jobs.
   nodeSelector: {}
   tolerations: []
+
+# Annotations of the StatefulSet, and of all pods.
+annotations: {}
+podAnnotations: {}
+
+# Further volumes of the StatefulSet's pods, such as files that `config` refers to.
+extraVolumes: []
+extraVolumeMounts: []
+
+# Security contexts of all pods. Set a field to null to remove it, such as the three IDs on OpenShift.
+# Mounted Secrets are readable through `fsGroup`, so remove it only if the platform assigns one.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+containerSecurityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
 
 # DNS domain of the Kubernetes cluster. Nodes announce the stable DNS names of their pods.
 clusterDomain: cluster.local

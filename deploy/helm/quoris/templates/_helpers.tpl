@@ -39,13 +39,6 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{ include "quoris.name" . }}-pods.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
-{{- define "quoris.containerSecurityContext" -}}
-allowPrivilegeEscalation: false
-readOnlyRootFilesystem: true
-capabilities:
-  drop: [ALL]
-{{- end -}}
-
 {{- /* Not empty if `config` sets `persistence none`. */ -}}
 {{- define "quoris.inMemory" -}}
 {{ regexFind `(?im)^\s*persistence\s+["']?none` .Values.config }}
@@ -74,16 +67,7 @@ persistence, each node also keeps up to 256 MiB of log for a follower that has s
 
 {{- /* Pod spec of the controller. */ -}}
 {{- define "quoris.operator" -}}
-automountServiceAccountToken: false
-enableServiceLinks: false
-{{- include "quoris.pullSecrets" . }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
-  seccompProfile:
-    type: RuntimeDefault
+{{ include "quoris.pod" . }}
 containers:
   - name: operate
     {{- include "quoris.image" . | nindent 4 }}
@@ -99,7 +83,7 @@ containers:
         memory: 32Mi
       limits:
         memory: 64Mi
-    securityContext: {{- include "quoris.containerSecurityContext" . | nindent 6 }}
+    securityContext: {{- toYaml .Values.containerSecurityContext | nindent 6 }}
     volumeMounts:
       - name: secret
         mountPath: /run/secrets/quoris
@@ -113,7 +97,17 @@ volumes:
           path: password
 {{- end -}}
 
-{{- define "quoris.pullSecrets" -}}
+{{- /* Fields that all pod specs share. */ -}}
+{{- define "quoris.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.placement.nodeSelector }}
+nodeSelector: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.placement.tolerations }}
+tolerations: {{- toYaml . | nindent 2 }}
+{{- end }}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}

@@ -25,27 +25,14 @@ spec:
           labels:
             app.kubernetes.io/name: quoris-backup
             app.kubernetes.io/instance: {{ .Release.Name }}
+          {{- with .Values.podAnnotations }}
+          annotations: {{- toYaml . | nindent 12 }}
+          {{- end }}
         spec:
           restartPolicy: Never
-          automountServiceAccountToken: false
-          enableServiceLinks: false
+          {{- include "quoris.pod" . | nindent 10 }}
           {{- with $backup.serviceAccountName }}
           serviceAccountName: {{ . }}
-          {{- end }}
-          {{- include "quoris.pullSecrets" . | nindent 10 }}
-          securityContext:
-            runAsNonRoot: true
-            runAsUser: 10001
-            runAsGroup: 10001
-            fsGroup: 10001
-            fsGroupChangePolicy: OnRootMismatch
-            seccompProfile:
-              type: RuntimeDefault
-          {{- with .Values.placement.nodeSelector }}
-          nodeSelector: {{- toYaml . | nindent 12 }}
-          {{- end }}
-          {{- with .Values.placement.tolerations }}
-          tolerations: {{- toYaml . | nindent 12 }}
           {{- end }}
           containers:
             - name: backup
@@ -73,7 +60,7 @@ spec:
                     name: {{ . }}
               {{- end }}
               resources: {{- toYaml $backup.resources | nindent 16 }}
-              securityContext: {{- include "quoris.containerSecurityContext" . | nindent 16 }}
+              securityContext: {{- toYaml .Values.containerSecurityContext | nindent 16 }}
               volumeMounts:
                 - name: secret
                   mountPath: /run/secrets/quoris

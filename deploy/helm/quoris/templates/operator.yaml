@@ -18,4 +18,7 @@ spec:
       labels:
         app.kubernetes.io/name: quoris-operator
         app.kubernetes.io/instance: {{ .Release.Name }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec: {{- include "quoris.operator" . | nindent 6 }}

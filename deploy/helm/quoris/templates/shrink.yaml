@@ -18,6 +18,9 @@ spec:
       labels:
         app.kubernetes.io/name: quoris-shrink
         app.kubernetes.io/instance: {{ .Release.Name }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       restartPolicy: Never
       {{- include "quoris.operator" (merge (dict "once" true) .) | nindent 6 }}

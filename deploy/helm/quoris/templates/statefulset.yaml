@@ -1,6 +1,18 @@
 {{- if mod .Values.pods .Values.copies }}
 {{- fail (printf "pods is %v, but must be a multiple of copies, which is %v" .Values.pods .Values.copies) }}
 {{- end }}
+{{- $volumes := list "data" "config" "secret" "tls" "tmp" "archive" }}
+{{- range .Values.extraVolumes }}
+{{- if has .name $volumes }}
+{{- fail (printf "extraVolumes: the name %s is already in use" .name) }}
+{{- end }}
+{{- $volumes = append $volumes .name }}
+{{- end }}
+{{- range .Values.extraVolumeMounts }}
+{{- if not (has .name $volumes) }}
+{{- fail (printf "extraVolumeMounts: there is no volume named %s" .name) }}
+{{- end }}
+{{- end }}
 {{- $nodes := int .Values.nodes }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -9,6 +21,9 @@ metadata:
   labels: {{- include "quoris.labels" . | nindent 4 }}
   annotations:
     quoris/nodes: {{ .Values.nodes | quote }}
+    {{- with .Values.annotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
   replicas: {{ .Values.pods }}
   serviceName: {{ include "quoris.name" . }}-pods
@@ -25,25 +40,15 @@ spec:
       labels: {{- include "quoris.labels" . | nindent 8 }}
       annotations:
         checksum/config: {{ include (print $.Template.BasePath "/config.yaml") . | sha256sum }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
+      {{- include "quoris.pod" . | nindent 6 }}
       # Allows time for each node to transfer leadership before it stops.
       terminationGracePeriodSeconds: 60
-      {{- include "quoris.pullSecrets" . | nindent 6 }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
-      {{- with .Values.placement.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.placement.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
+      {{- with .Values.placement.affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
@@ -133,7 +138,7 @@ spec:
               memory: {{ include "quoris.memory" . }}
             limits:
               memory: {{ include "quoris.memory" . }}
-          securityContext: {{- include "quoris.containerSecurityContext" . | nindent 12 }}
+          securityContext: {{- toYaml .Values.containerSecurityContext | nindent 12 }}
           volumeMounts:
             - name: data
               mountPath: /data
@@ -146,6 +151,9 @@ spec:
             {{- if .Values.archive.existingClaim }}
             - name: archive
               mountPath: /archive
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
         - name: config
@@ -166,6 +174,9 @@ spec:
         - name: archive
           persistentVolumeClaim:
             claimName: {{ . }}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
