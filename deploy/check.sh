@@ -104,6 +104,8 @@ expect_rejected "persistence none" --set 'config=persistence none,archive.existi
 expect_rejected "at '/podAnnotations/port'" --set podAnnotations.port=1
 expect_rejected "data is already in use" --set 'extraVolumes[0].name=data'
 expect_rejected "no volume named acl" --set 'extraVolumeMounts[0].name=acl,extraVolumeMounts[0].mountPath=/acl'
+expect_rejected "requires tls.existingSecret" --set tls.authClients=true
+expect_rejected "config cannot set tls-port" --set 'config=tls-port 6380'
 expect_rendered 'nodes=1,memory=128' 'memory: 320Mi'
 expect_rendered 'nodes=1,memory=128,config=persistence none' 'memory: 576Mi'
 s3_backup=backup.enabled=true,backup.url=s3://bucket/prefix,backup.existingSecret=s3,archive.existingClaim=archive
@@ -118,6 +120,14 @@ custom+=',extraVolumeMounts[0].name=acl,extraVolumeMounts[0].mountPath=/acl'
 custom+=',placement.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack'
 expect_rendered "$custom" 'owner: shop' 'team: cache' 'runAsUser: 2000' 'privileged: false' 'secretName: users' \
     'mountPath: /acl' 'topologyKey: rack'
+tls=tls.existingSecret=certificate,sentinel.enabled=true,nodes=2
+expect_rendered "$tls" ' port 0' 'sentinel-tls-port 26379' 'tls-auth-clients no' '- --tls' 'port: 6480' 'port: 26380'
+all=$custom,$tls,monitoring.enabled=true
+first=$(render --set "$all")
+if [ "$first" != "$(render --set "$all")" ]; then
+    echo "deploy: two renders of the chart differ" >&2
+    exit 1
+fi
 # Secure defaults: a NetworkPolicy, no password in arguments, no admin password for Prometheus.
 monitored=$(render --set monitoring.enabled=true)
 monitor=$(render --set monitoring.enabled=true --show-only templates/monitoring.yaml)
@@ -134,7 +144,7 @@ if ! diff -uB "$manifest_file" <(manifests); then
 fi
 if command -v kubectl >/dev/null && kubectl --request-timeout 5s get namespaces >/dev/null 2>&1; then
     for values in "" "nodes=4,copies=1,pods=1" "pods=10,copies=5,storage.className=fast,service.type=LoadBalancer" \
-        "$s3_backup" "$custom"; do
+        "$s3_backup" "$custom,$tls"; do
         render --set "$values" | kubectl apply --dry-run=server --validate=strict -f - >/dev/null
     done
     echo "deploy: the API server accepts the manifests"

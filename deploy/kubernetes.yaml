@@ -87,6 +87,7 @@ data:
     nodes 1
     port 6379
     standalone-port 6479
+    cluster-port 16379
     bind * -::*
     admin-port 9121
     dir /data
@@ -270,7 +271,7 @@ spec:
         app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
       annotations:
-        checksum/config: 7774433f8fa24d85a712023a12ac0705ce147bc6e15bcc6ffbbd7f6a3ef8a663
+        checksum/config: 802a4c28e847193518efde1d2e5fc0015fff3aaa569a4922c6b5b4235504bd42
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false

@@ -67,6 +67,17 @@ auth:
   # Required with `helm template` and Argo CD. Otherwise the chart generates a Secret named after the release.
   existingSecret: ""
 
+tls:
+  # An existing Secret with the keys `tls.crt`, `tls.key` and `ca.crt`. If set, the client ports accept only TLS.
+  # The certificate must be valid for *.RELEASE-pods.NAMESPACE.svc.cluster.local and for the Services in use.
+  existingSecret: ""
+  # Requires client certificates from that CA. The controller and the jobs present `tls.crt`.
+  authClients: false
+
+sentinel:
+  # Serves the Sentinel protocol on port 26379 of the Service RELEASE-sentinel.
+  enabled: false
+
 placement:
   # `whenUnsatisfiable` of the topology spread constraints. Set `hosts` to ScheduleAnyway if pods cannot be
   # spread evenly over the hosts.
@@ -125,7 +136,7 @@ networkPolicy:
   # NetworkPolicy peers that can reach the client ports. By default, every pod of the namespace.
   clients:
     - podSelector: {}
-  # Further ports for those peers, such as a `tls-port` set in `config`.
+  # Further ports for those peers, such as a `sentinel-replica-port` set in `config`.
   extraClientPorts: []
   # Peers that can reach the admin port (metrics and dashboard). `kubectl port-forward` needs no entry.
   admin:

@@ -34,6 +34,33 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
   value: /run/secrets/quoris/password
 {{- end -}}
 
+{{- /* TLS flags of cluster-cli, as a YAML list. Without --sni, it would accept any certificate from the CA. */ -}}
+{{- define "quoris.tlsFlags" -}}
+{{- if .Values.tls.existingSecret }}
+- --tls
+- --cacert=/run/secrets/tls/ca.crt
+- --sni={{ include "quoris.name" . }}-0.{{ include "quoris.domain" . }}
+{{- if .Values.tls.authClients }}
+- --cert=/run/secrets/tls/tls.crt
+- --key=/run/secrets/tls/tls.key
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{- /* Only nodes get the private key, unless cluster-cli needs a client certificate. */ -}}
+{{- define "quoris.tlsVolume" -}}
+- name: tls
+  secret:
+    secretName: {{ .Values.tls.existingSecret }}
+    defaultMode: 0440
+    items:
+      - {key: ca.crt, path: ca.crt}
+      {{- if or .node .Values.tls.authClients }}
+      - {key: tls.crt, path: tls.crt}
+      - {key: tls.key, path: tls.key}
+      {{- end }}
+{{- end -}}
+
 {{- /* DNS domain of the pods. */ -}}
 {{- define "quoris.domain" -}}
 {{ include "quoris.name" . }}-pods.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
@@ -73,6 +100,9 @@ containers:
     {{- include "quoris.image" . | nindent 4 }}
     command: [/bin/cluster-cli]
     args: {{- include "quoris.operate" . | nindent 6 }}
+      {{- range include "quoris.tlsFlags" . | fromYamlArray }}
+      - {{ . }}
+      {{- end }}
       {{- if .once }}
       - --once
       {{- end }}
@@ -87,6 +117,10 @@ containers:
     volumeMounts:
       - name: secret
         mountPath: /run/secrets/quoris
+      {{- if .Values.tls.existingSecret }}
+      - name: tls
+        mountPath: /run/secrets/tls
+      {{- end }}
 volumes:
   - name: secret
     secret:
@@ -95,6 +129,9 @@ volumes:
       items:
         - key: password
           path: password
+  {{- if .Values.tls.existingSecret }}
+  {{- include "quoris.tlsVolume" . | nindent 2 }}
+  {{- end }}
 {{- end -}}
 
 {{- /* Fields that all pod specs share. */ -}}

@@ -44,6 +44,9 @@ spec:
                 - {{ $backup.url | default "/repository" | quote }}
                 - {{ include "quoris.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:6379
                 - --keep={{ int $backup.keep }}
+                {{- range include "quoris.tlsFlags" . | fromYamlArray }}
+                - {{ . }}
+                {{- end }}
                 {{- if .Values.archive.existingClaim }}
                 - --archive=/archive
                 - --prune-archive
@@ -64,6 +67,10 @@ spec:
               volumeMounts:
                 - name: secret
                   mountPath: /run/secrets/quoris
+                {{- if .Values.tls.existingSecret }}
+                - name: tls
+                  mountPath: /run/secrets/tls
+                {{- end }}
                 - name: tmp
                   mountPath: /tmp
                 {{- if $backup.existingClaim }}
@@ -82,6 +89,9 @@ spec:
                 items:
                   - key: password
                     path: password
+            {{- if .Values.tls.existingSecret }}
+            {{- include "quoris.tlsVolume" . | nindent 12 }}
+            {{- end }}
             - name: tmp
               emptyDir: {}
             {{- with $backup.existingClaim }}

@@ -1,3 +1,9 @@
+{{- if and .Values.tls.authClients (not .Values.tls.existingSecret) }}
+{{- fail "tls.authClients requires tls.existingSecret" }}
+{{- end }}
+{{- with regexFind `(?im)^\s*(nodes|(standalone-|sentinel-|cluster-|admin-)?(tls-)?port|tls-auth-clients)\s` .Values.config }}
+{{- fail (printf "config cannot set %s, which the chart manages: see the values nodes, tls and sentinel" (trim .)) }}
+{{- end }}
 {{- if and .Values.archive.existingClaim (include "quoris.inMemory" .) }}
 {{- fail "archive.existingClaim cannot be combined with persistence none, which writes no log" }}
 {{- end -}}
@@ -9,8 +15,22 @@ metadata:
 data:
   quoris.conf: |
     nodes {{ .Values.nodes }}
+    {{- if .Values.tls.existingSecret }}
+    port 0
+    tls-port 6379
+    standalone-tls-port 6479
+    tls-cert-file /run/secrets/tls/tls.crt
+    tls-key-file /run/secrets/tls/tls.key
+    tls-ca-cert-file /run/secrets/tls/ca.crt
+    tls-auth-clients {{ ternary "yes" "no" .Values.tls.authClients }}
+    {{- else }}
     port 6379
     standalone-port 6479
+    {{- end }}
+    {{- if .Values.sentinel.enabled }}
+    sentinel-{{ if .Values.tls.existingSecret }}tls-{{ end }}port 26379
+    {{- end }}
+    cluster-port 16379
     bind * -::*
     admin-port 9121
     dir /data

@@ -33,8 +33,11 @@ spec:
       ports:
         {{- range $node := until (int .Values.nodes) }}
         - port: {{ add 6379 $node }}
+        - port: {{ add 6479 $node }}
+        {{- if $.Values.sentinel.enabled }}
+        - port: {{ add 26379 $node }}
         {{- end }}
-        - port: 6479
+        {{- end }}
         {{- range .Values.networkPolicy.extraClientPorts }}
         - port: {{ . }}
         {{- end }}

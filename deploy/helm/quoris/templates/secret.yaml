@@ -24,5 +24,6 @@ type: Opaque
 data:
   password: {{ $existing.password | default (randAlphaNum 32 | b64enc) }}
   metrics-password: {{ get $existing "metrics-password" | default (randAlphaNum 32 | b64enc) }}
+  sentinel-password: {{ get $existing "sentinel-password" | default (randAlphaNum 32 | b64enc) }}
   cluster-secret: {{ get $existing "cluster-secret" | default (randAlphaNum 64 | b64enc) }}
 {{- end }}

@@ -57,3 +57,18 @@ spec:
     - name: redis
       port: 6379
       targetPort: standalone
+{{- if .Values.sentinel.enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "quoris.name" . }}-sentinel
+  labels:
+    {{- include "quoris.labels" . | nindent 4 }}
+    app.kubernetes.io/component: sentinel
+spec:
+  selector: {{- include "quoris.selector" . | nindent 4 }}
+  ports:
+    - name: sentinel
+      port: 26379
+{{- end }}

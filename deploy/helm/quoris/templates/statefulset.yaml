@@ -87,6 +87,13 @@ spec:
             - name: QUORIS_CONF_USER
               value: metrics on ">$(METRICS_PASSWORD)" +info
             {{- end }}
+            {{- if .Values.sentinel.enabled }}
+            - name: QUORIS_CONF_SENTINEL_PASSWORD
+              valueFrom:
+                secretKeyRef:
+                  name: {{ include "quoris.secret" . }}
+                  key: sentinel-password
+            {{- end }}
             - name: POD_NAME
               valueFrom:
                 fieldRef:
@@ -127,6 +134,9 @@ spec:
                   - /bin/cluster-cli
                   - drain
                   - --yes
+                  {{- range include "quoris.tlsFlags" . | fromYamlArray }}
+                  - {{ . }}
+                  {{- end }}
                   # Keeps accepting connections until the pod has left the endpoints of the Services.
                   - --wait={{ .Values.service.drainSeconds }}
                   {{- range $node := until $nodes }}
@@ -146,6 +156,10 @@ spec:
               mountPath: /etc/quoris
             - name: secret
               mountPath: /run/secrets/quoris
+            {{- if .Values.tls.existingSecret }}
+            - name: tls
+              mountPath: /run/secrets/tls
+            {{- end }}
             - name: tmp
               mountPath: /tmp
             {{- if .Values.archive.existingClaim }}
@@ -168,6 +182,9 @@ spec:
                 path: cluster-secret
               - key: password
                 path: password
+        {{- if .Values.tls.existingSecret }}
+        {{- include "quoris.tlsVolume" (dict "node" true "Values" .Values) | nindent 8 }}
+        {{- end }}
         - name: tmp
           emptyDir: {}
         {{- with .Values.archive.existingClaim }}
