@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the Helm chart in a temporary Kubernetes cluster. While a client writes, the test deletes a pod, deletes a
 # volume, scales out to two shards and scales in again. It then checks that no acknowledged write was lost and that
-# Prometheus has data for the Grafana dashboard.
+# Prometheus has data for the Grafana dashboard. A second release, rendered offline as by Argo CD, tests mutual TLS.
 #
 #   deploy/test-chart.sh [PROFILE]     cargo profile for the image (default: quick)
 #
@@ -17,6 +17,8 @@ if [ "${1:-}" != --in-kubernetes ]; then
 fi
 
 error_log=$SANDBOX/error_log
+release=quoris
+tls_flags=()
 
 log() {
     echo "chart test: $SECONDS s, $*"
@@ -27,7 +29,7 @@ fail() {
     {
         kubectl get pods --output wide
         kubectl get events --sort-by .lastTimestamp | tail
-        kubectl logs deployment/quoris-operator --tail 10
+        kubectl logs "deployment/$release-operator" --tail 10
         cat "$error_log"
     } >&2 || true
     exit 1
@@ -40,7 +42,7 @@ chart() {
 }
 
 cli() { # runs in a pod that the test never deletes
-    kubectl exec quoris-1 --container node -- cluster-cli "$@" 127.0.0.1:6379
+    kubectl exec "$release-1" --container node -- cluster-cli "${tls_flags[@]}" "$@" 127.0.0.1:6379
 }
 
 wait_until_ok() { # EXPECTED_SUMMARY FAILURE_MESSAGE
@@ -78,6 +80,28 @@ expect_standalone() {
         done
         fail "the standalone Service does not serve $key: $reply"
     done
+}
+
+apply_tls_release() {
+    helm template quoris-tls deploy/helm/quoris --set cpu=0.05,memory=64,nodes=2,sentinel.enabled=true \
+        --set auth.existingSecret=quoris,tls.existingSecret=certificate,tls.authClients=true \
+        --set backup.enabled=true,backup.existingClaim=backups 2>"$error_log" |
+        kubectl apply -f - >/dev/null || fail "the rendered chart was not applied"
+}
+
+certificate() { # NAME OPTION…
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$1" \
+        -keyout "$SANDBOX/$1.key" -out "$SANDBOX/$1.crt" "${@:2}" 2>"$error_log" || fail "openssl $*"
+}
+
+expect_tls_reply() { # PATTERN SERVICE ARGUMENT…
+    for _ in $(seq 120); do
+        reply=$(REDISCLI_AUTH=$password timeout 5 redis-cli -h "$2.default.svc.cluster.local" --tls \
+            --cacert "$SANDBOX/ca.crt" --cert "$SANDBOX/tls.crt" --key "$SANDBOX/tls.key" "${@:3}" 2>&1) || true
+        [[ $reply =~ $1 ]] && return
+        sleep 0.5
+    done
+    fail "unexpected reply from $2: $reply"
 }
 
 SECONDS=0
@@ -149,4 +173,43 @@ fi
 
 echo stop >&"$to_client"
 read -r line <&"$from_client" || fail "the client's final check failed"
-log "ok, $line"
+log "$line"
+
+log "applying a rendered release with TLS"
+# The generated Secret outlives the first release.
+helm uninstall quoris >/dev/null
+release=quoris-tls
+tls_flags=(--tls --cacert /run/secrets/tls/ca.crt --cert /run/secrets/tls/tls.crt --key /run/secrets/tls/tls.key)
+certificate ca
+certificate tls -CA "$SANDBOX/ca.crt" -CAkey "$SANDBOX/ca.key" -addext basicConstraints=critical,CA:FALSE \
+    -addext "subjectAltName=DNS:*.$release-pods.default.svc.cluster.local"
+kubectl create secret generic certificate --from-file="$SANDBOX"/{ca.crt,tls.crt,tls.key} >/dev/null
+kubectl apply -f - >/dev/null <<END
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: backups}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+END
+apply_tls_release
+wait_until_ok "2 shards on 6 nodes" "the cluster was not created over TLS"
+expect_tls_reply '^OK$' $release-standalone set greeting hello
+password=$(kubectl get secret quoris --output 'jsonpath={.data.sentinel-password}' | base64 --decode) \
+    expect_tls_reply "^$release-[0-2]\..*64(79|80)$" $release-sentinel -p 26379 sentinel get-master-addr-by-name mymaster
+for flags in "" "--tls --insecure"; do
+    # shellcheck disable=SC2086
+    ! kubectl exec $release-1 -- cluster-cli $flags ping 127.0.0.1:6379 &>/dev/null ||
+        fail "a client without a certificate was served"
+done
+
+log "rendering again and deleting a pod"
+apply_tls_release
+kubectl delete pod $release-0 >/dev/null
+wait_until_ok "2 shards on 6 nodes" "the pod did not rejoin after a second render"
+kubectl create job backup --from cronjob/$release-backup >/dev/null
+kubectl wait --for=condition=Ready pod/$release-0 --timeout 120s >/dev/null || fail "the pod is not ready"
+[ -z "$(kubectl get events --field-selector reason=FailedPreStopHook,involvedObject.name=$release-0 --output name)" ] ||
+    fail "the pod was not drained over TLS"
+expect_tls_reply '^hello$' $release -c get greeting
+kubectl wait --for=condition=Complete job/backup --timeout 120s >/dev/null ||
+    fail "the backup over TLS failed: $(kubectl logs job/backup)"
+log ok
