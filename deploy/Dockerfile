@@ -8,7 +8,7 @@ USER 10001:10001
 ENV PATH=/bin
 WORKDIR /data
 VOLUME /data
-# Client and cluster bus ports. With `--nodes N`, each is the first of N consecutive ports.
+# Cluster, standalone and cluster bus ports. With `--nodes N`, each is the first of N consecutive ports.
 EXPOSE 6379 6479 16379
 HEALTHCHECK --interval=2s --timeout=4s --start-period=10s --retries=5 \
     CMD ["/bin/cluster-cli", "ping", "127.0.0.1:6379"]
@@ -16,4 +16,4 @@ ENTRYPOINT ["/bin/quoris-node"]
 # Protected mode is on: only clients inside the container are served until a password is set.
 # Mount a file with the password and name it in QUORIS_CONF_REQUIREPASS_FILE for the node
 # and in QUORIS_PASSWORD_FILE for the health check.
-CMD ["--port", "6379", "--bind", "0.0.0.0", "--dir", "/data"]
+CMD ["--port", "6379", "--standalone-port", "6479", "--bind", "0.0.0.0", "--dir", "/data"]

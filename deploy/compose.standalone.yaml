@@ -3,7 +3,7 @@
 #   export QUORIS_PASSWORD=$(openssl rand -hex 24)
 #   deploy/rootfs.sh
 #   docker-compose -f deploy/compose.standalone.yaml up --build
-#   REDISCLI_AUTH=$QUORIS_PASSWORD redis-cli set greeting hello
+#   REDISCLI_AUTH=$QUORIS_PASSWORD redis-cli -p 6479 set greeting hello
 #
 # The dashboard is at http://127.0.0.1:7100.
 
@@ -20,4 +20,5 @@ services:
       QUORIS_PASSWORD: ${QUORIS_PASSWORD}
     ports:
       - 127.0.0.1:6379:6379
+      - 127.0.0.1:6479:6479
       - 127.0.0.1:7100:7100
