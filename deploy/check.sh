@@ -117,7 +117,8 @@ custom=$volume_backup,annotations.owner=shop,podAnnotations.team=cache,podSecuri
 custom+=,podSecurityContext.runAsGroup=null,containerSecurityContext.privileged=false
 custom+=',extraVolumes[0].name=acl,extraVolumes[0].secret.secretName=users'
 custom+=',extraVolumeMounts[0].name=acl,extraVolumeMounts[0].mountPath=/acl'
-custom+=',placement.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack'
+term='placement.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0]'
+custom+=,$term.topologyKey=rack,$term.labelSelector.matchLabels.app=batch
 expect_rendered "$custom" 'owner: shop' 'team: cache' 'runAsUser: 2000' 'privileged: false' 'secretName: users' \
     'mountPath: /acl' 'topologyKey: rack'
 tls=tls.existingSecret=certificate,sentinel.enabled=true,nodes=2
