@@ -47,10 +47,12 @@ pub fn latency_curves(curves: &[Vec<(f64, f64)>]) -> String {
     for rate in (0..rate_max as usize + RATE_STEP / 10).step_by(RATE_STEP) {
         svg += &text(x(rate as f64) - 14.0, 296, &rate.to_string());
     }
+    svg += r#"<clipPath id="area"><rect y="40" width="100%" height="100%"/></clipPath>"#;
+    svg += r#"<g clip-path="url(#area)">"#;
     for (curve, color) in curves.iter().zip(COLORS) {
         svg += &line(curve.iter().map(|(rate, ms)| (x(*rate), y(*ms))), color);
     }
-    svg + &text(310.0, 316, "requests per second") + "</svg>\n"
+    svg + "</g>" + &text(310.0, 316, "requests per second") + "</svg>\n"
 }
 
 fn canvas_with_legend(height: usize, names: &[&str]) -> String {
