@@ -25,13 +25,14 @@ mod writer;
 
 use std::process::ExitCode;
 
+use futures::future::try_join_all;
 use quoris_diagnostics::{address, endpoint, findings, table, view};
 use rustix::fs::Mode;
 
 use crate::{
     args::{Cli, Command},
     backup::restore,
-    connect::Connector,
+    connect::{Connector, discovery::find_cluster_port},
     error::CliResult,
     inspect::{check, ping, status, top},
     membership::{create, drain, failover},
@@ -42,7 +43,7 @@ use crate::{
 };
 
 fn main() -> ExitCode {
-    let cli = Cli::from_process();
+    let mut cli = Cli::from_process();
     if !matches!(cli.command, Command::Man { .. }) {
         // Keep created files private: backups, repaired data directories and temporary dumps all
         // contain user data.
@@ -52,7 +53,7 @@ fn main() -> ExitCode {
         .enable_all()
         .build()
         .expect("failed to create the Tokio runtime");
-    match runtime.block_on(run(&cli)) {
+    match runtime.block_on(run(&mut cli)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprint_line(format_args!("cluster-cli: {error}"));
@@ -61,8 +62,11 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(cli: &Cli) -> CliResult {
+async fn run(cli: &mut Cli) -> CliResult {
     let connector = &Connector::new(cli)?;
+    if let Some((role, nodes)) = cli.command.nodes_mut() {
+        try_join_all(nodes.iter_mut().map(|node| find_cluster_port(node, role, connector))).await?;
+    }
     match &cli.command {
         Command::Create(args) => create::run(args, connector).await,
         Command::Status(args) => status::run(args, connector).await,

@@ -4,7 +4,7 @@ use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
-use super::{ArgError, AuthOptions, Output, seconds};
+use super::{ArgError, AuthOptions, Output, node, seconds};
 use crate::{address::Address, endpoint::Endpoint, view::SlotRange};
 
 /// Confirmation options.
@@ -21,8 +21,7 @@ pub struct ConfirmOptions {
 /// Options shared by the commands that change membership or slot ownership.
 #[derive(Debug, Args)]
 pub struct ChangeOptions {
-    /// Any node of the cluster
-    #[arg(short, long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(skip = node::default_node())]
     pub node: Endpoint,
     #[command(flatten)]
     pub confirmation: ConfirmOptions,
@@ -41,7 +40,8 @@ pub struct AddNode {
     /// The empty nodes to add
     #[arg(value_name = "HOST:PORT", required = true)]
     pub nodes: Vec<Endpoint>,
-    /// The shard to join; by default the smallest shards, spread across hosts and zones
+    /// The shard to join: its letter in `status`, its ID, or one of its nodes. By default the
+    /// smallest shards, spread across hosts and zones
     #[arg(long)]
     pub shard: Option<String>,
     /// How long to wait for a node to catch up
@@ -103,7 +103,7 @@ pub struct AddShard {
 /// `remove-shard`.
 #[derive(Debug, Args)]
 pub struct RemoveShard {
-    /// The shard to remove: one of its nodes, its letter in `status`, or its ID
+    /// The shard to remove: its letter in `status`, its ID, or one of its nodes
     pub shard: String,
     /// How long to wait for its nodes to be removed after its slots have migrated
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
@@ -114,8 +114,9 @@ pub struct RemoveShard {
 
 /// `reshard`.
 #[derive(Debug, Args)]
+#[command(arg = node::positional())]
 pub struct Reshard {
-    /// The target shard: one of its nodes, its letter in `status`, or its ID
+    /// The target shard: its letter in `status`, its ID, or one of its nodes
     #[arg(long, value_name = "SHARD")]
     pub to: String,
     /// A source shard (repeatable); by default, all other shards
@@ -133,6 +134,7 @@ pub struct Reshard {
 
 /// `rebalance`.
 #[derive(Debug, Args)]
+#[command(arg = node::positional())]
 pub struct Rebalance {
     /// The metric to balance
     #[arg(long, value_enum, default_value_t = BalanceMetric::Slots)]
@@ -178,8 +180,7 @@ pub struct Jobs {
 /// Options that identify a cluster by one of its nodes.
 #[derive(Debug, Args)]
 pub struct ClusterTarget {
-    /// Any node of the cluster
-    #[arg(short, long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(skip = node::default_node())]
     pub node: Endpoint,
     #[command(flatten)]
     pub auth: AuthOptions,
@@ -249,7 +250,8 @@ pub struct Operate {
 #[derive(Debug, Args)]
 pub struct Drain {
     /// The nodes to drain
-    #[arg(value_name = "HOST:PORT", required = true)]
+    #[arg(id = "node", value_name = "HOST:PORT", value_parser = node::endpoint)]
+    #[arg(default_value = node::DEFAULT_NODE, hide_default_value = true)]
     pub nodes: Vec<Endpoint>,
     /// Undrain the nodes, so that they can become leaders again
     #[arg(long)]
@@ -270,6 +272,7 @@ pub struct Drain {
 
 /// `rotate-secret`.
 #[derive(Debug, Args)]
+#[command(arg = node::positional())]
 pub struct RotateSecret {
     /// Read the new secret from this file instead of generating it
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]

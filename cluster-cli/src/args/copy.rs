@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::password::{Password, SOURCE, TARGET};
-use super::{AuthOptions, ConfirmOptions, InitialRules, Output};
+use super::{AuthOptions, ConfirmOptions, InitialRules, Output, node};
 use crate::{args::selection::Selection, endpoint::Endpoint};
 
 /// The Redis or Valkey server being migrated from.
@@ -25,7 +25,7 @@ pub struct Import {
     #[command(flatten)]
     pub source: SourceServer,
     /// Any node of the cluster
-    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(value_name = "HOST:PORT", default_value = node::DEFAULT_NODE, value_parser = node::endpoint)]
     pub node: Endpoint,
     /// Cut over as soon as the cluster has caught up; the source then rejects writes. Without this,
     /// replicate until Ctrl-C
@@ -52,12 +52,14 @@ pub struct Import {
 
 /// `export`.
 #[derive(Debug, Args)]
+#[command(override_usage = "cluster-cli export [OPTIONS] [HOST:PORT] <TARGET:PORT>")]
 pub struct Export {
-    /// Any node of the cluster
-    #[arg(value_name = "HOST:PORT")]
+    /// Any node of the cluster; may be omitted with --node or `QUORIS_NODE`
+    #[arg(value_name = "HOST:PORT", value_parser = node::endpoint)]
     pub node: Endpoint,
     /// The target Redis or Valkey server, or any master of its cluster
     #[arg(value_name = "TARGET:PORT")]
+    #[arg(default_value = node::DEFAULT_NODE, hide_default_value = true)]
     pub target: Endpoint,
     /// Exit as soon as the target has caught up. Without this, replicate until Ctrl-C
     #[arg(long)]
@@ -86,7 +88,7 @@ pub struct Compare {
     #[command(flatten)]
     pub source: SourceServer,
     /// Any node of the cluster that replicates the source
-    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(value_name = "HOST:PORT", default_value = node::DEFAULT_NODE, value_parser = node::endpoint)]
     pub node: Endpoint,
     /// Number of sampling rounds; each compares 500 random keys per database
     #[arg(long, value_name = "N", default_value_t = 20)]

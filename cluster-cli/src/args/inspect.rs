@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{AuthOptions, Output, seconds};
+use super::{AuthOptions, Output, node, seconds};
 use crate::endpoint::Endpoint;
 
 /// `status`, `check` and `doctor`.
 #[derive(Debug, Args)]
 pub struct InspectArgs {
     /// Any node of the cluster
-    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(value_name = "HOST:PORT", default_value = node::DEFAULT_NODE, value_parser = node::endpoint)]
     pub node: Endpoint,
     #[command(flatten)]
     pub auth: AuthOptions,
@@ -23,7 +23,7 @@ pub struct InspectArgs {
 #[derive(Debug, Args)]
 pub struct Top {
     /// Any node of the cluster
-    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(value_name = "HOST:PORT", default_value = node::DEFAULT_NODE, value_parser = node::endpoint)]
     pub node: Endpoint,
     /// Refresh interval
     #[arg(long, value_name = "SECONDS")]
@@ -42,7 +42,7 @@ pub struct Top {
 #[derive(Debug, Args)]
 pub struct PingArgs {
     /// The node to ping
-    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(value_name = "HOST:PORT", default_value = node::DEFAULT_NODE, value_parser = node::endpoint)]
     pub node: Endpoint,
     #[command(flatten)]
     pub auth: AuthOptions,

@@ -3,17 +3,23 @@
 mod change;
 mod colocate;
 mod copy;
+mod help;
 mod inspect;
+mod node;
 mod password;
 mod recover;
 mod repository;
 pub mod selection;
 mod time;
 
-use std::{path::PathBuf, time::Duration};
+use std::{env, ffi::OsString, path::PathBuf, time::Duration};
 
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint};
+use clap::{
+    Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint,
+    error::{ContextKind, ContextValue, ErrorKind},
+};
 use clap_complete::Shell;
+use quoris_config::secrets::mask_arguments;
 
 pub use self::change::{
     AddNode, AddShard, BalanceMetric, ChangeOptions, ClusterTarget, ConfigCommand, ConfigGet,
@@ -23,6 +29,7 @@ pub use self::change::{
 pub use self::colocate::{Colocate, ColocateAction, InitialRules};
 pub use self::copy::{Compare, Export, Import, SourceServer};
 pub use self::inspect::{InspectArgs, PingArgs, Top};
+pub use self::node::NodeRole;
 use self::password::{CLUSTER, Password};
 pub use self::recover::Recover;
 pub use self::repository::{ListBackups, Location, PullBackup, PushBackup};
@@ -42,6 +49,7 @@ Exit codes:
 /// Create and administer Quoris clusters.
 #[derive(Debug, Parser)]
 #[command(name = "cluster-cli", version, after_help = EXIT_CODES, arg_required_else_help = true)]
+#[command(arg = node::option())]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
@@ -58,16 +66,42 @@ pub struct Cli {
 impl Cli {
     /// Parses the arguments of the process, or exits with a usage error.
     pub fn from_process() -> Self {
-        let matches = Self::command().get_matches();
-        let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        let variable = env::var_os("QUORIS_NODE").filter(|value| !value.is_empty());
+        let variable = variable.as_ref().map(|value| value.to_string_lossy());
+        let arguments: Vec<_> = env::args_os().collect();
+        Self::from_arguments(&arguments, variable.as_deref()).unwrap_or_else(|error| error.exit())
+    }
+
+    fn from_arguments(
+        arguments: &[OsString],
+        node_variable: Option<&str>,
+    ) -> Result<Self, clap::Error> {
+        let urls: Vec<_> =
+            arguments.iter().filter_map(|it| node::secret_url(it.to_str()?)).collect();
+        mask_arguments(&urls);
+        let command = help::group_subcommands(Self::command());
+        let matches = command.try_get_matches_from(arguments).map_err(|mut error| {
+            // clap quotes the argument that it rejects.
+            for kind in
+                [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand]
+            {
+                if error.get(kind).is_some_and(|it| it.to_string().contains(['@', '?'])) {
+                    error.insert(kind, ContextValue::String("(redacted)".into()));
+                }
+            }
+            error
+        })?;
+        let mut cli = Self::from_arg_matches(&matches)?;
         let mut innermost = &matches;
         while let Some((_, subcommand)) = innermost.subcommand() {
             innermost = subcommand;
         }
         if innermost.try_contains_id("password").is_ok() {
-            cli.password = Password::from_arg_matches(innermost).unwrap_or_else(|it| it.exit());
+            cli.password = Password::from_arg_matches(innermost)?;
         }
-        cli
+        cli.select_nodes(innermost, node_variable, &urls)
+            .map_err(|error| Self::command().error(ErrorKind::ValueValidation, error))?;
+        Ok(cli)
     }
 }
 
@@ -246,7 +280,7 @@ pub struct VerifyArgs {
 #[derive(Debug, Args)]
 pub struct Events {
     /// Any node of the cluster
-    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(value_name = "HOST:PORT", default_value = node::DEFAULT_NODE, value_parser = node::endpoint)]
     pub node: Endpoint,
     /// Keep printing new events until Ctrl-C
     #[arg(short, long)]
@@ -282,7 +316,8 @@ pub struct Output {
 pub struct Create {
     /// The empty nodes; one address per multi-node process is enough. Leaders are spread across
     /// hosts
-    #[arg(value_name = "HOST:PORT", required = true)]
+    #[arg(id = "node", value_name = "HOST:PORT", value_parser = node::endpoint)]
+    #[arg(default_value = node::DEFAULT_NODE, hide_default_value = true)]
     pub nodes: Vec<Endpoint>,
     /// Followers per shard: 0, 2 or 4
     #[arg(long, value_name = "N", default_value_t = 2)]
@@ -304,7 +339,8 @@ pub struct Create {
 #[derive(Debug, Args)]
 pub struct Failover {
     /// The follower to promote
-    #[arg(value_name = "HOST:PORT")]
+    #[arg(value_name = "HOST:PORT", value_parser = node::endpoint)]
+    #[arg(default_value = node::DEFAULT_NODE, hide_default_value = true)]
     pub node: Endpoint,
     #[command(flatten)]
     pub confirmation: ConfirmOptions,
@@ -327,7 +363,7 @@ pub struct Backup {
     #[arg(required = true, value_hint = ValueHint::DirPath)]
     pub dir: Option<PathBuf>,
     /// Any node of the cluster
-    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(value_name = "HOST:PORT", default_value = node::DEFAULT_NODE, value_parser = node::endpoint)]
     pub node: Endpoint,
     /// Save what is reachable if a shard has no quorum; exits with code 5 if data may be missing
     #[arg(long)]
@@ -386,7 +422,7 @@ pub struct Restore {
     #[arg(value_name = "DIR|FILE", value_hint = ValueHint::AnyPath)]
     pub from: PathBuf,
     /// Any node of the cluster
-    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(value_name = "HOST:PORT", default_value = node::DEFAULT_NODE, value_parser = node::endpoint)]
     pub node: Endpoint,
     #[command(flatten)]
     pub point: PointInTime,
@@ -417,7 +453,7 @@ pub struct Repair {
     #[arg(value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,
     /// Any other node of the cluster
-    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(value_name = "HOST:PORT", default_value = node::DEFAULT_NODE, value_parser = node::endpoint)]
     pub node: Endpoint,
     /// Contact no other node; let this one start and vote with the state it has left. Acknowledged
     /// writes may be lost
@@ -435,7 +471,11 @@ pub struct Demo {
     /// Number of shards
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub shards: u16,
-    /// Nodes per shard: 1, 3 or 5
+    /// Followers per shard
+    #[arg(id = "replicas", long = "replicas", value_name = "N", default_value = "2")]
+    #[arg(value_parser = ["0", "2", "4"], conflicts_with = "nodes_per_shard")]
+    _replicas: String,
+    #[arg(hide = true, default_value_ifs = [("replicas", "0", "1"), ("replicas", "4", "5")])]
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = shard_size)]
     pub nodes_per_shard: u16,
     /// Simulate one machine per replica: each process runs one node of every shard and has its own
@@ -467,6 +507,14 @@ pub enum ArgError {
     Database(String),
     #[error("{0}")]
     Prefix(String),
+    #[error("QUORIS_NODE: {0}")]
+    Variable(Box<Self>),
+    #[error("specify the target on the command line; this command does not use QUORIS_NODE")]
+    ImplicitTarget,
+    #[error("--node does not apply to this command")]
+    UnusedNode,
+    #[error("a URL with credentials can only name the node to connect to; use --node")]
+    MisplacedUrl,
 }
 
 fn seconds(text: &str) -> Result<Duration, ArgError> {

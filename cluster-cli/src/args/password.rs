@@ -49,7 +49,7 @@ const OPTIONS: [PasswordOptions; 3] = [
 /// The password for [`CLUSTER`], [`SOURCE`] or [`TARGET`]. A flag overrides the environment;
 /// between two flags or two variables, the file wins.
 #[derive(Clone, Default)]
-pub struct Password<const SERVER: usize>(Option<String>);
+pub struct Password<const SERVER: usize>(pub(super) Option<String>);
 
 impl<const SERVER: usize> Password<SERVER> {
     /// The password, if one was given.

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, ValueHint};
 
-use super::{AuthOptions, ConfirmOptions, Output, seconds};
+use super::{AuthOptions, ConfirmOptions, Output, node, seconds};
 use crate::endpoint::Endpoint;
 
 /// Arguments of `recover`.
@@ -12,7 +12,7 @@ use crate::endpoint::Endpoint;
 pub struct Recover {
     /// All surviving members, at their current addresses; one address per multi-node process is
     /// enough. The others are declared lost where that is needed for a quorum
-    #[arg(value_name = "HOST:PORT", required = true)]
+    #[arg(id = "node", value_name = "HOST:PORT", value_parser = node::endpoint, required = true)]
     pub nodes: Vec<Endpoint>,
     /// Restore the slots of a lost shard from this backup
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]

@@ -5,7 +5,7 @@ use std::{fmt, num::NonZeroUsize, path::PathBuf, str::FromStr};
 use clap::{Args, ValueHint};
 use object_store::path::Path as ObjectPath;
 
-use super::{ArgError, AuthOptions, Output};
+use super::{ArgError, AuthOptions, Output, node};
 use crate::endpoint::Endpoint;
 
 const REPOSITORY_HELP: &str = "An existing directory, or s3://BUCKET/PREFIX. S3 is configured with \
@@ -17,7 +17,7 @@ pub struct PushBackup {
     #[arg(help = REPOSITORY_HELP, value_hint = ValueHint::DirPath)]
     pub repository: Location,
     /// Any node of the cluster
-    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(value_name = "HOST:PORT", default_value = node::DEFAULT_NODE, value_parser = node::endpoint)]
     pub node: Endpoint,
     /// Keep the newest N backups and the archived log that they need [default: keep all]
     #[arg(long, value_name = "N")]

@@ -20,7 +20,7 @@ use crate::{
     args::Side,
     connect::{
         Connector,
-        diagnostics::{info_number, parse_info},
+        diagnostics::{Fields, info_number, parse_info},
         tls::Stream,
     },
     endpoint::{Endpoint, Identity},
@@ -83,8 +83,26 @@ impl Connection {
         Self::connect_unverified(address, connector).await?.call(&["PING"]).await
     }
 
+    /// Returns the ports and IDs in the `INFO` of whichever server is at the address.
+    pub async fn describe(address: &Address, connector: &Connector) -> CliResult<Fields> {
+        let mut connection = Self::dial(address, connector).await?;
+        if let Some(args) = connector.auth_command() {
+            // A Sentinel port without a password rejects `AUTH`, but answers `INFO`.
+            connection.call_raw(&args).await?;
+        }
+        Ok(parse_info(&connection.call(&["INFO", "server", "cluster"]).await?))
+    }
+
     /// Connects and authenticates. Private, because the identity is not verified yet.
     async fn connect_unverified(address: &Address, connector: &Connector) -> CliResult<Self> {
+        let mut connection = Self::dial(address, connector).await?;
+        if let Some(args) = connector.auth_command() {
+            connection.call(&args).await?;
+        }
+        Ok(connection)
+    }
+
+    async fn dial(address: &Address, connector: &Connector) -> CliResult<Self> {
         let dial = async {
             let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
             connector.secure(stream, &address.host).await
@@ -98,17 +116,13 @@ impl Connection {
             }
             Err(_) => return Err(timed_out(address, DEFAULT_TIMEOUT)),
         };
-        let mut connection = Self {
+        Ok(Self {
             address: address.clone(),
             identity: Identity::default(),
             is_tls: connector.is_tls(),
             resp: RespConnection::new(stream, REPLY_BYTES_MAX),
             reply_timeout: DEFAULT_TIMEOUT,
-        };
-        if let Some(args) = connector.auth_command() {
-            connection.call(&args).await?;
-        }
-        Ok(connection)
+        })
     }
 
     /// The IDs that the server reported.
@@ -263,7 +277,12 @@ fn command_name(command: &[&str]) -> String {
 }
 
 fn connection_lost(address: &Address, error: &io::Error) -> CliError {
-    CliError::unreachable(format!("lost the connection to {address}: {error}; see the node's log"))
+    let hint = if error.kind() == io::ErrorKind::InvalidData {
+        "check the TLS options, and specify a client port, not the admin or bus port"
+    } else {
+        "see the node's log"
+    };
+    CliError::unreachable(format!("lost the connection to {address}: {error}; {hint}"))
 }
 
 fn timed_out(address: &Address, reply_timeout: Duration) -> CliError {

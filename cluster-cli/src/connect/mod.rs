@@ -4,6 +4,7 @@ mod client;
 pub mod connection;
 mod connector;
 pub mod diagnostics;
+pub mod discovery;
 pub mod naming;
 pub mod retry;
 mod tls;

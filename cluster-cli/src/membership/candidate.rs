@@ -237,10 +237,16 @@ impl NewNode {
         if self.is_empty() {
             return Ok(());
         }
-        let precondition =
-            if self.awaits_join() { " after CONFIG SET cluster-require-join no" } else { "" };
+        let advice = if self.awaits_join() {
+            "empty it with FLUSHALL after CONFIG SET cluster-require-join no".to_owned()
+        } else {
+            format!(
+                "keep its data and add nodes to it: `cluster-cli add-node NEW:PORT --node {}`",
+                self.address
+            )
+        };
         Err(CliError::aborted(format!(
-            "{} holds {}; specify only empty nodes, or empty it with FLUSHALL{precondition}",
+            "{} holds {}; specify only empty nodes, or {advice}",
             self.address,
             pluralize(self.key_count, "key")
         )))

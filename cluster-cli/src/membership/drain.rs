@@ -2,6 +2,7 @@
 //! without a failover.
 
 use quoris_diagnostics::health::GroupHealth;
+use quoris_types::ReplyCode;
 use serde_json::json;
 use tokio::time::{Duration, Instant, sleep};
 
@@ -39,14 +40,20 @@ async fn drain(node: &Endpoint, args: &Drain, connector: &Connector) -> CliResul
     }
     confirm(&question, args.confirmation.yes)?;
     let mut connection = Connection::open(node, connector).await?;
-    connection.call_with_timeout(&["CLUSTER", verb], args.timeout).await?;
-    if !args.undo {
-        wait_until_follower(&connection.endpoint(), args, connector).await?;
+    let mut result = connection.call_with_timeout(&["CLUSTER", verb], args.timeout).await.map(drop);
+    if result.is_ok() && !args.undo {
+        result = wait_until_follower(&connection.endpoint(), args, connector).await;
     }
-    let state = if args.undo {
-        "no longer drained"
-    } else {
-        "drained and will not become a leader until it is undrained or restarted"
+    let state = match result {
+        Ok(()) if args.undo => "no longer drained",
+        Ok(()) => "drained and will not become a leader until it is undrained or restarted",
+        // Checked last, because the node may be removed during the transfer.
+        Err(error) => match fetch_report(&connection.endpoint(), connector).await {
+            Err(cause) if cause.has_code(ReplyCode::NodeRemoved) => {
+                "no longer a member and has nothing to drain"
+            }
+            _ => return Err(error),
+        },
     };
     args.output.print(json!({ "node": node, "drained": !args.undo }), format!("{node} is {state}"));
     Ok(())

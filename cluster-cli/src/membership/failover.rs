@@ -9,11 +9,11 @@ use tokio::time::{Instant, sleep};
 use crate::{
     address::Address,
     args::Failover,
-    connect::{Connection, Connector, diagnostics::fetch_report},
+    connect::{Connection, Connector, diagnostics::fetch_report, naming::shard_letter},
     endpoint::Endpoint,
     error::{CliError, CliResult},
     terminal::{Progress, confirm},
-    view::{Member, format_slots},
+    view::Member,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,9 +24,10 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 pub async fn run(args: &Failover, connector: &Connector) -> CliResult {
     let report = fetch_report(&args.node, connector).await?;
     let target = Endpoint::member(args.node.address().clone(), report.identity());
-    let shard = report.view.shard_of(&report.id).ok_or_else(|| {
+    let index = report.view.shard_index_of(&report.id).ok_or_else(|| {
         CliError::aborted(format!("{} is not a member of any shard yet", args.node))
     })?;
+    let shard = &report.view.shards[index];
     // The topology's record of the leader may be out of date.
     let old_leader =
         shard.leader().filter(|leader| leader.id != report.id).map(|leader| leader.address.clone());
@@ -42,24 +43,24 @@ pub async fn run(args: &Failover, connector: &Connector) -> CliResult {
             args.node
         )));
     }
-    let slots = format_slots(&shard.slots);
+    let letter = shard_letter(index);
     let from = old_leader.as_ref().map_or("(no leader)".into(), Address::to_string);
     if args.confirmation.dry_run {
         args.output.print(
             json!({ "would_promote": args.node, "leader": old_leader, "slots": shard.slots }),
-            format!("would transfer leadership of slots {slots} from {from} to {}", args.node),
+            format!("would transfer leadership of shard {letter} from {from} to {}", args.node),
         );
         return Ok(());
     }
     confirm(
-        &format!("Transfer leadership of slots {slots} from {from} to {}?", args.node),
+        &format!("Transfer leadership of shard {letter} from {from} to {}?", args.node),
         args.confirmation.yes,
     )?;
     let mut progress = Progress::new(args.output.json);
-    progress.step(format!("transferring leadership of slots {slots} to {}", args.node));
+    progress.step(format!("transferring leadership of shard {letter} to {}", args.node));
     promote(&target, shard.leader().map(Member::endpoint), args, connector).await?;
     progress.finish();
-    let text = format!("{} is now the leader for slots {slots}", args.node);
+    let text = format!("{} is now the leader of shard {letter}", args.node);
     args.output.print(
         json!({ "leader": args.node, "previous_leader": old_leader, "slots": shard.slots }),
         text,

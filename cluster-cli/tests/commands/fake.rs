@@ -124,6 +124,7 @@ pub async fn cluster_cli(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_cluster-cli"))
         .args(arguments)
         .env_remove("QUORIS_PASSWORD")
+        .env_remove("QUORIS_NODE")
         .env_remove("QUORIS_USER")
         .stdin(Stdio::null())
         .output()

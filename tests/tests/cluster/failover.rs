@@ -23,7 +23,7 @@ fn manual_failover_under_write_load() {
     let new_leader = cluster.followers_of(key)[0];
     let target = cluster.nodes[new_leader].address().to_string();
     let output = cli(&["failover", "--yes", &target]).success();
-    assert!(output.contains(&format!("{target} is now the leader for slots")), "{output}");
+    assert!(output.contains(&format!("{target} is now the leader of shard")), "{output}");
     assert_eq!(cluster.leader_of(key), new_leader);
     wait::until("the old leader redirects to the new one", || {
         let reply = query(cluster.nodes[old_leader].address(), &format!("GET {key}")).ok()?;

@@ -206,8 +206,9 @@ fn cluster_recovers_from_random_operations_and_faults() {
 /// Adds the commands that `cluster-cli PARENT --help` lists, recursively.
 fn collect_commands(parent: &[&str], commands: &mut BTreeSet<String>) {
     let help = quoris_tests::subprocess::cli(&[parent, &["--help"]].concat()).success();
-    let section = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let entries = section.take_while(|line| !line.is_empty()).filter(|it| !it.starts_with("   "));
+    let sections = help.split("\n\n").filter_map(|section| section.split_once('\n'));
+    let lists = sections.filter(|(heading, _)| heading.to_lowercase().ends_with("commands:"));
+    let entries = lists.flat_map(|(_, list)| list.lines()).filter(|it| !it.starts_with("   "));
     let names: Vec<&str> = entries.filter_map(|line| line.split_whitespace().next()).collect();
     // `backup` is also a command of its own, which takes a directory.
     if names.is_empty() || help.contains("\nArguments:") {

@@ -1,6 +1,7 @@
 //! End-to-end tests of the standalone port.
 
 mod acl;
+mod cluster_cli;
 mod colocation;
 mod command_matrix;
 mod commands;

@@ -1,0 +1,55 @@
+//! How `cluster-cli` treats the node that it is given.
+
+use quoris_tests::client::query_text;
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::ports::free_port;
+use quoris_tests::subprocess::cli;
+use quoris_tests::wait;
+
+use super::sentinel::start_sentinels;
+
+#[test]
+fn cluster_is_found_through_every_client_port() {
+    let (cluster, sentinels) = start_sentinels(&[]);
+    let node = &cluster.nodes[0];
+    for (address, names_node) in
+        [(node.address(), true), (node.standalone_address(), true), (sentinels[0], false)]
+    {
+        let url = format!("redis://{address}");
+        assert!(cli(&["status", "--node", &url]).success().contains("3 nodes"), "{url}");
+        let drain = cli(&["drain", "--dry-run", &url]);
+        assert_eq!(drain.stdout.contains(&node.address().to_string()), names_node, "{drain:?}");
+    }
+}
+
+#[test]
+fn errors_suggest_the_right_port_or_command() {
+    let port = free_port().to_string();
+    let (node, empty) = (Node::start(&["--admin-port", &port]), Node::start(&[]));
+    assert_eq!(query_text(node.address(), "SET key value"), "OK");
+    for (line, hint) in [
+        (format!("status 127.0.0.1:{port}"), "admin or bus port"),
+        (
+            format!("create --yes --replicas 0 {} {}", node.address(), empty.address()),
+            "cluster-cli add-node",
+        ),
+    ] {
+        let output = cli(&line.split(' ').collect::<Vec<_>>());
+        assert!(output.stderr.contains(hint), "{output:?}");
+    }
+}
+
+#[test]
+fn removed_node_has_nothing_to_drain() {
+    // The last member of a removed shard is still its sole voter.
+    for (shards, size, command) in [(1, 3, "remove-node"), (2, 1, "remove-shard")] {
+        let cluster = Cluster::start(shards, size, &[]);
+        let [seed, removed] = [0, 1].map(|index| cluster.nodes[index].address().to_string());
+        cli(&[command, "--yes", &removed, "--node", &seed]).success();
+        wait::until("the node knows of its removal", || {
+            cli(&["status", &removed]).stderr.contains("no longer a member").then_some(())
+        });
+        assert!(cli(&["drain", "--yes", &removed]).success().contains("nothing to drain"));
+    }
+}
