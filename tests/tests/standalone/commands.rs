@@ -1,9 +1,12 @@
 //! Node commands, ACLs, tracking and pub/sub on the standalone port. The differential tests cover
 //! data commands, transactions and blocking.
 
+use std::time::Duration;
+
 use quoris_tests::client::{info, query_text};
 use quoris_tests::node::Node;
 use quoris_tests::wait;
+use tokio::time::Instant;
 
 use super::{Client, Shard};
 
@@ -12,6 +15,7 @@ fn every_node_appears_as_a_standalone_primary() {
     let shard = Shard::start(&[]);
     for node in 0..3 {
         let mut client = shard.connect_to(node);
+        let started_at = Instant::now();
         let text = client.call("INFO");
         for line in
             ["redis_mode:standalone", "role:master", "cluster_enabled:0", "connected_slaves:1"]
@@ -23,7 +27,12 @@ fn every_node_appears_as_a_standalone_primary() {
         assert!(client.call("ROLE").starts_with("[master "));
         assert_eq!(client.call("CLUSTER SLOTS"), "ERR This instance has cluster support disabled");
         assert_eq!(client.call("MSET a 1 b 2; WAIT 1 0; DBSIZE"), "OK; 1; 2");
-        assert!(client.call("INFO keyspace").contains("db0:keys=2"));
+        wait::until("INFO counts the keys", || {
+            let is_current = client.call("INFO keyspace").contains("db0:keys=2");
+            // `INFO` uses the previous report of a node that takes this long to reply.
+            assert!(is_current || started_at.elapsed() >= Duration::from_millis(500));
+            is_current.then_some(())
+        });
         assert!(client.call("MEMORY USAGE a").parse::<u64>().is_ok());
         assert_eq!(client.call("FLUSHALL"), "OK");
     }

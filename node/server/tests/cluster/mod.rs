@@ -42,18 +42,21 @@ impl TestCluster {
 
     /// Starts nodes, bootstraps them and waits until the cluster is healthy.
     pub fn bootstrapped(nodes: usize, replicas_per_shard: usize) -> TestCluster {
-        let cluster = TestCluster::standalone(nodes, replicas_per_shard);
-        for machine in &cluster.machines {
-            assert_eq!(machine.query(&["CLUSTER", "FORM", &cluster.plan.to_json()]), "OK");
+        TestCluster::standalone(nodes, replicas_per_shard).bootstrap()
+    }
+
+    fn bootstrap(self) -> TestCluster {
+        for machine in &self.machines {
+            assert_eq!(machine.query(&["CLUSTER", "FORM", &self.plan.to_json()]), "OK");
         }
-        let all: Vec<usize> = (0..nodes).collect();
-        cluster.wait_until_healthy(&all);
+        let all: Vec<usize> = (0..self.machines.len()).collect();
+        self.wait_until_healthy(&all);
         for index in all {
             wait_until("the node has caught up", || {
-                cluster.try_query(index, &["DBSIZE"]).filter(|reply| !reply.starts_with("-LOADING"))
+                self.try_query(index, &["DBSIZE"]).filter(|reply| !reply.starts_with("-LOADING"))
             });
         }
-        cluster
+        self
     }
 
     /// Waits until the `running` nodes report a healthy cluster with all members, and every shard

@@ -3,29 +3,47 @@
 use std::time::Duration;
 
 use quoris_engine::Slot;
+use quoris_tests::ports::free_port;
 use tokio::time::Instant;
 
 use crate::cluster::connection::Connection;
-use crate::cluster::{TestCluster, wait_until};
+use crate::cluster::node::Machine;
+use crate::cluster::{TestCluster, bootstrap_plan, wait_until};
+
+/// Starts a cluster with standalone ports, where `PUBSUB` includes the subscriptions of peers.
+fn start_gateways(nodes: u64, replicas_per_shard: usize) -> TestCluster {
+    let start = |number| Machine::start(number, &["--standalone-port", &free_port().to_string()]);
+    let machines: Vec<_> = (1..=nodes).map(start).collect();
+    TestCluster { plan: bootstrap_plan(&machines, replicas_per_shard, 1), machines }.bootstrap()
+}
+
+/// Waits until all nodes know the subscriptions to `channel` and to patterns.
+fn wait_for_subscriptions(cluster: &TestCluster, channel: &str) {
+    let counts = |machine: &Machine| {
+        let reply = machine.query(&["CONFIG", "GET", "standalone-port"]);
+        let port = reply.trim_matches(|it: char| !it.is_ascii_digit()).parse().expect("a port");
+        let mut conn = Connection::connect(port).expect("the node listens");
+        let channels = ["NUMSUB", "SHARDNUMSUB"].map(|it| conn.query(&["PUBSUB", it, channel]));
+        (channels, conn.query(&["PUBSUB", "NUMPAT"]))
+    };
+    wait_until("all nodes count the same subscriptions", || {
+        let first = counts(&cluster.machines[0]);
+        cluster.machines[1..].iter().all(|it| counts(it) == first).then_some(())
+    });
+}
 
 /// Connects to node `index` and subscribes. All other nodes know the subscription afterwards.
 fn subscriber(cluster: &TestCluster, index: usize, args: &[&str]) -> Connection {
-    /// After this time, a node confirms a subscription that its peers have not acknowledged.
-    const ACK_TIMEOUT: Duration = Duration::from_millis(250);
     let mut conn = cluster.machines[index].connect();
     let expected = format!("[{} {} 1]", args[0].to_lowercase(), args[1]);
-    wait_until("the peers acknowledge the subscription", || {
-        assert_eq!(conn.query(&["RESET"]), "RESET");
-        let started_at = Instant::now();
-        assert_eq!(conn.query(args), expected, "on node {index}");
-        (started_at.elapsed() < ACK_TIMEOUT).then_some(())
-    });
+    assert_eq!(conn.query(args), expected, "on node {index}");
+    wait_for_subscriptions(cluster, args[1]);
     conn
 }
 
 #[test]
 fn publish_reaches_subscribers_on_all_nodes() {
-    let cluster = TestCluster::bootstrapped(6, 1);
+    let cluster = start_gateways(6, 1);
     let mut subscribers: Vec<_> =
         (0..6).map(|index| subscriber(&cluster, index, &["SUBSCRIBE", "news"])).collect();
     let mut pattern_subscriber = subscriber(&cluster, 4, &["PSUBSCRIBE", "n*"]);
@@ -53,20 +71,19 @@ fn publish_reaches_subscribers_on_all_nodes() {
 
 #[test]
 fn confirmed_subscription_is_visible_to_all_nodes() {
-    let cluster = TestCluster::bootstrapped(3, 2);
-    // Wait until the pub/sub streams between the nodes are established.
-    let mut first = subscriber(&cluster, 0, &["SUBSCRIBE", "ready"]);
-    for index in 1..3 {
-        wait_until("the pub/sub streams are established", || {
-            cluster.machines[index].query(&["PUBLISH", "ready", "x"]);
-            first.set_read_timeout(Duration::from_millis(100));
-            first.try_receive().ok()
-        });
-    }
+    /// After this time, a node may confirm a subscription that its peers have not acknowledged.
+    const ACK_TIMEOUT: Duration = Duration::from_millis(250);
+    let cluster = start_gateways(3, 2);
     let mut publishers: Vec<_> = (1..3).map(|index| cluster.machines[index].connect()).collect();
     for n in 0..50 {
         let channel = format!("c{n}");
-        let mut conn = subscriber(&cluster, 0, &["SUBSCRIBE", &channel]);
+        let (mut conn, started_at) = (cluster.machines[0].connect(), Instant::now());
+        assert_eq!(conn.query(&["SUBSCRIBE", &channel]), format!("[subscribe {channel} 1]"));
+        // The first subscription can precede the streams between the nodes.
+        if n == 0 || started_at.elapsed() >= ACK_TIMEOUT {
+            wait_for_subscriptions(&cluster, &channel);
+        }
+        // Each message carries its node's acknowledgment, so the next subscription waits again.
         for (index, publisher) in publishers.iter_mut().enumerate() {
             assert_eq!(publisher.query(&["PUBLISH", &channel, &index.to_string()]), "0");
             assert_eq!(conn.receive(), format!("[message {channel} {index}]"));
@@ -76,7 +93,7 @@ fn confirmed_subscription_is_visible_to_all_nodes() {
 
 #[test]
 fn shard_channels_stay_within_their_shard() {
-    let cluster = TestCluster::bootstrapped(6, 2);
+    let cluster = start_gateways(6, 2);
     let shard_of = |channel: &str| {
         let slot = Slot::of_key(channel.as_bytes()).number();
         let slots = cluster.query_with_retries(0, &["CLUSTER", "SLOTS"]);
@@ -110,7 +127,7 @@ fn shard_channels_stay_within_their_shard() {
 
 #[test]
 fn restarted_node_resynchronizes_subscriptions() {
-    let mut cluster = TestCluster::bootstrapped(3, 2);
+    let mut cluster = start_gateways(3, 2);
     let mut listener = subscriber(&cluster, 0, &["SUBSCRIBE", "news"]);
     let leader = cluster.wait_for_leader(0);
     let crashed = if leader == 0 { 1 } else { leader };
