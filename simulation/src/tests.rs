@@ -1,6 +1,7 @@
 //! Directed scenarios. Each step waits for a condition, so none depends on the schedule of a seed.
 
 mod round_trips;
+mod subscribers;
 
 use std::time::Duration;
 

@@ -60,7 +60,7 @@ impl Fault for LinkFault {
 }
 
 /// Starts or stops dropping the packets between `side` and the other nodes.
-pub(super) fn set_isolated(harness: &mut Harness, side: &[usize], is_isolated: bool) {
+pub(crate) fn set_isolated(harness: &mut Harness, side: &[usize], is_isolated: bool) {
     for &inner in side {
         for outer in (0..harness.nodes.machines().len()).filter(|node| !side.contains(node)) {
             set_dropping(harness, (inner, outer), is_isolated);
@@ -70,7 +70,7 @@ pub(super) fn set_isolated(harness: &mut Harness, side: &[usize], is_isolated: b
 }
 
 /// Starts or stops dropping the packets in one direction.
-fn set_dropping(harness: &Harness, (from, to): (usize, usize), is_dropping: bool) {
+pub(crate) fn set_dropping(harness: &Harness, (from, to): (usize, usize), is_dropping: bool) {
     let (sim, from) = (&harness.sim, harness.nodes.machine(from));
     let to = sim.lookup(harness.nodes.machine(to).name.as_str());
     if is_dropping {
