@@ -194,6 +194,75 @@ fn monitor_shows_the_node_commands_of_transactions() {
 }
 
 #[test]
+fn monitor_reports_a_hung_node_and_adds_it_later() {
+    let cluster = start(1, 3, &[]);
+    let [first, _, last] = cluster.members_of("a")[..] else { panic!("there are three nodes") };
+    let (mut monitor, hung) = (connect(&cluster, first), &cluster.nodes[last]);
+    hung.signal("-STOP");
+    assert_eq!(monitor.call("MONITOR"), "OK");
+    let mut read_until = |end: &str| while !monitor.read(1).ends_with(end) {};
+    let notice =
+        |state| format!(r#" [0 {}] "ECHO" "quoris: this node is {state}""#, hung.address());
+    read_until(&notice("not monitored"));
+    connect(&cluster, first).call("ECHO during");
+    read_until(r#""during""#);
+    hung.signal("-CONT");
+    read_until(&notice("now monitored"));
+    query_text(hung.address(), "ECHO after");
+    read_until(r#""after""#);
+}
+
+#[test]
+fn monitor_cannot_access_the_keyspace() {
+    let cluster = start(1, 3, &[]);
+    let leader = &cluster.nodes[cluster.leader_of("a")];
+    for address in [leader.address(), leader.standalone_address()] {
+        let mut monitor = Client::connect(address);
+        let mut call = |command: &str| {
+            monitor.send(command);
+            std::iter::repeat_with(|| monitor.read(1)).find(|it| !it.contains(" [0 ")).unwrap()
+        };
+        for setup in ["MONITOR", "AUTH default any", "MULTI"] {
+            assert_eq!(call(setup), "OK");
+            for command in ["GET a", "SET a 1", "DBSIZE", "PUBLISH a b", "EVAL_RO return 0"] {
+                assert_eq!(call(command), "ERR Replica can't interact with the keyspace");
+            }
+        }
+        assert!(call("EXEC").starts_with("EXECABORT"));
+        assert_eq!([call("RESET"), call("GET a")], ["RESET", "nil"]);
+    }
+}
+
+#[test]
+fn acl_log_merges_the_equal_entries_of_all_gateways() {
+    let cluster = start(1, 3, &[]);
+    let mut clients = connect_to_each(&cluster);
+    for client in &mut clients {
+        client.call("AUTH first wrong; AUTH second wrong");
+    }
+    let log = clients[0].call("ACL LOG");
+    assert_eq!(["[count ", "[count 3 "].map(|it| log.matches(it).count()), [2, 2], "{log}");
+    // Timestamps are in milliseconds.
+    std::thread::sleep(std::time::Duration::from_millis(2));
+    clients[1].call("AUTH first wrong");
+    let log = clients[0].call("ACL LOG 1");
+    assert!(log.starts_with("[[count 4 ") && !log.contains("username second"), "{log}");
+}
+
+#[test]
+fn client_info_shows_the_running_transaction() {
+    let cluster = start(1, 3, &[]);
+    let direct = Client::connect(cluster.nodes[cluster.leader_of("a")].address());
+    for mut client in connect_to_each(&cluster).into_iter().chain([direct]) {
+        for other in ["PING", "GET a", "SET a 1", "SLOWLOG LEN"] {
+            let line = client.call(&format!("MULTI; {other}; CLIENT INFO; EXEC"));
+            assert!(line.contains(" flags=x ") && line.contains(" cmd=exec "), "{line}");
+            assert!(client.call("CLIENT INFO").contains(" flags=N "));
+        }
+    }
+}
+
+#[test]
 fn first_info_after_a_failure_omits_the_node() {
     let mut cluster = start(1, 3, &[]);
     let [first, _, last] = cluster.members_of("a")[..] else { panic!("there are three nodes") };
@@ -217,7 +286,6 @@ fn hung_node_is_reported_and_stopped_node_is_skipped() {
     reader.call(&format!("CLIENT TRACKING ON REDIRECT {id}; GET a"));
     victim.call("SUBSCRIBE news");
     cluster.nodes[last].signal("-STOP");
-    monitor.send("MONITOR");
     let error = format!(
         "ERR the command was not confirmed by {} (no reply)",
         cluster.nodes[last].address()
@@ -226,7 +294,6 @@ fn hung_node_is_reported_and_stopped_node_is_skipped() {
         admin.call("SET a 1; CLIENT KILL TYPE pubsub"),
         format!("OK; {error}; it was executed on 2 of 3 nodes, with the result 1")
     );
-    assert_eq!(monitor.read(1), format!("{error}; it had no effect"));
     reader.assert_closed();
     assert!(admin.call("CLIENT LIST").contains("cmd=client|list"));
     wait_for_parts(&mut admin, "INFO", &["quoris_missing_nodes:1", "db0:keys=1,"]);

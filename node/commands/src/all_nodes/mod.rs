@@ -11,7 +11,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use quoris_cluster::Cluster;
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::registry::{Merge, NodeReply, Required};
-use quoris_gateway::remote::{CallError, RemoteCommand};
+use quoris_gateway::remote::{CallError, RemoteCommand, address_of};
 use quoris_gateway::{Gateway, Outcome, node_error};
 use quoris_resp::{Protocol, Reply, Writer, encode_command};
 use quoris_shard_api::parse_spans;
@@ -215,13 +215,6 @@ pub(crate) fn incomplete(
         "ERR the command was not confirmed by {}; {effect}",
         nodes.join(", ")
     ))
-}
-
-fn address_of(cluster: &Cluster, id: NodeId) -> String {
-    match cluster.view.topology().node(id) {
-        Some(node) => quoris_gateway::host_and_port(&node.host, node.client_port(node.port == 0)),
-        None => id.to_string(),
-    }
 }
 
 /// Encodes a reply in the client's protocol.

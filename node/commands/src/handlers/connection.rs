@@ -122,10 +122,10 @@ fn select(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 fn reset(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
+    cx.gateway.instruments.remove_monitor(cx.session);
     cx.gateway.acl.assign_default_user(cx.session);
     cx.session.reset();
     cx.gateway.discard_transaction(cx.session);
-    cx.gateway.instruments.remove_monitor(cx.session);
     let is_counted_remotely = cx.session.is_subscriber() && cx.session.is_standalone();
     cx.gateway.pubsub.hub.unsubscribe_all(cx.session);
     if is_counted_remotely {

@@ -5,7 +5,6 @@ use quoris_engine::{Args, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
-use crate::all_nodes::incomplete;
 use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[MONITOR];
@@ -33,9 +32,7 @@ fn monitor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     cx.defer(async |cx| {
         let (instruments, cluster) = (&cx.gateway.instruments, &cx.gateway.cluster);
         let relay = instruments.add_cluster_monitor(cluster.clone(), cx.session.clone()).await;
-        cx.gateway.tasks.spawn(relay.map_err(|nodes| {
-            incomplete(cluster, nodes.into_iter().map(|node| (node, None)), "it had no effect")
-        })?);
+        cx.gateway.tasks.spawn(relay);
         cx.reply(|reply| reply.simple("OK"))
     })
 }

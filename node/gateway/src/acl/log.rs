@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
 /// Identical denials within this interval are merged into one record.
-const MERGE_WINDOW_MS: u64 = 60_000;
+pub const MERGE_WINDOW_MS: u64 = 60_000;
 /// Number of recent records that are searched for a match.
 const MERGE_CANDIDATES: usize = 10;
 

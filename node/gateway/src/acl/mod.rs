@@ -33,7 +33,7 @@ use quoris_topology::{ByteString, Topology, UserEntry};
 pub use self::claim::proof_context;
 use self::confirmation::Confirmation;
 use self::lease::Lease;
-pub use self::log::{Context, Log, Reason};
+pub use self::log::{Context, Log, MERGE_WINDOW_MS, Reason};
 pub(crate) use self::requirement::Requirement;
 use crate::clients::Clients;
 use crate::observe::Instruments;
@@ -205,7 +205,7 @@ impl Acl {
     pub fn set_user(&self, session: &Session, user: Rc<User>, is_authenticated: bool) {
         session.auth.set_user(user, is_authenticated);
         session.standalone().inspect(|client| client.borrow_mut().invalidate_settings());
-        if self.lacks_lease(session) {
+        if self.lacks_lease(session) || self.instruments.is_monitor(session) {
             session.auth.restrict();
         }
     }

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use quoris_engine::Args;
 use quoris_engine::acl::Denial;
 use quoris_engine::spec::Flags;
+use quoris_engine::{Args, Run};
 
 use super::checks::Refusal;
 use super::run::{Runner, StepResult};
@@ -117,6 +117,9 @@ impl Runner<'_> {
         }
         let is_in_multi = session.is_in_multi();
         let Err(denial) = self.gateway.acl.check_permissions(session, entry, args) else {
+            if self.gateway.instruments.is_monitor(session) && accesses_keyspace(entry) {
+                return Some(self.reject(entry, &node_error::MONITOR_KEYSPACE, output));
+            }
             if self.gateway.acl.lacks_lease(session) && self.awaits_lease(entry, args) {
                 return Some(self.wait_for_users(entry, output));
             }
@@ -138,4 +141,11 @@ impl Runner<'_> {
         }
         Some(self.reject(entry, &denial.error, output))
     }
+}
+
+/// Whether a command reads keys, writes or publishes.
+fn accesses_keyspace(entry: &CommandEntry) -> bool {
+    // Subcommands without keys, such as `OBJECT HELP`, read no data.
+    let may_read = entry.container.is_none() || entry.command.spec.key_specs[0].is_some();
+    entry.changes_data() || may_read && matches!(entry.command.run, Run::Read(_))
 }

@@ -15,6 +15,8 @@ use quoris_topology::NodeId;
 use quoris_topology::format::Liveness;
 use tokio::time::{sleep, timeout};
 
+use super::socket::host_and_port;
+
 /// A call can wait for the reconnect delay of the bus, so the node's port is tested after this time.
 const PROBE_DELAY: Duration = Duration::from_millis(100);
 
@@ -55,6 +57,14 @@ impl RemoteCommand {
             _ if output.is_empty() => Err(CallError::NotRunning),
             _ => Err(CallError::Unreachable),
         }
+    }
+}
+
+/// Names a node in a reply: its `host:port`, or its ID if it is not a member.
+pub fn address_of(cluster: &Cluster, id: NodeId) -> String {
+    match cluster.view.topology().node(id) {
+        Some(node) => host_and_port(&node.host, node.client_port(node.port == 0)),
+        None => id.to_string(),
     }
 }
 

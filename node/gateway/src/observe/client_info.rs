@@ -35,11 +35,11 @@ pub fn write_client_line(session: &Session, context: &LineContext<'_>, out: &mut
         Some(client) => client.try_borrow().ok().and_then(|it| Some(it.watch()?.key_count())),
         None => context.watches.watch_status(session.id).map(|status| status.key_count),
     };
-    let command = session
-        .activity
-        .last_command
-        .get()
-        .map(|command_index| context.registry.entry(command_index).full_name());
+    let command = match session.activity.last_command.get() {
+        _ if session.in_exec.get() => "exec".to_owned(),
+        Some(command_index) => context.registry.entry(command_index).full_name(),
+        None => "NULL".to_owned(),
+    };
     let resp = match session.options.protocol.get() {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
@@ -80,7 +80,7 @@ pub fn write_client_line(session: &Session, context: &LineContext<'_>, out: &mut
         ("omem", "0".to_owned()),
         ("tot-mem", (size_of::<Session>() + input_bytes + output_capacity).to_string()),
         ("events", if output_bytes > 0 { "rw" } else { "r" }.to_owned()),
-        ("cmd", command.unwrap_or_else(|| "NULL".to_owned())),
+        ("cmd", command),
         ("user", text(&session.auth.user_name())),
         ("redir", redirect),
         ("resp", resp.to_string()),
@@ -105,7 +105,7 @@ fn flags(session: &Session, context: &LineContext<'_>) -> String {
         ('O', context.instruments.is_monitor(session)),
         ('S', session.replica_link.borrow().is_some()),
         ('P', session.is_subscriber()),
-        ('x', session.is_in_multi()),
+        ('x', session.is_in_multi() || session.in_exec.get()),
         ('b', session.state().counts_as_blocked()),
         ('t', tracking.is_some()),
         ('R', tracking.as_ref().is_some_and(|tracking| tracking.is_redirect_broken)),

@@ -1,7 +1,8 @@
 //! `MONITOR`: its receivers and its output format.
 //!
 //! The node that runs a command reports it. A monitor on the standalone port has a stream from every
-//! other node, and is disconnected if the stream of a running node breaks or cannot be opened.
+//! other node. A notice marks the start and the end of each period without a stream. Notices have
+//! the form of an `ECHO` command, because client libraries parse every line and some tools replay it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,15 +15,16 @@ use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered, StreamExt as _};
 use quoris_bus::OutputStream;
 use quoris_cluster::Cluster;
+use quoris_env::Clock;
 use quoris_proto::gateway as wire;
 use quoris_topology::NodeId;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::redact::redacted;
 use super::{ExecutedCommand, Instruments, Source};
 use crate::clients::Clients;
-use crate::net::remote::{self, CallError};
+use crate::net::remote;
 use crate::session::{CloseState, Session};
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
@@ -88,36 +90,24 @@ impl Instruments {
 
     /// Like [`Instruments::add_monitor`], for the commands of all nodes. Returns the task that relays
     /// those of the others.
-    ///
-    /// # Errors
-    /// Returns the nodes that are unreachable.
     pub async fn add_cluster_monitor(
         &self,
         cluster: Rc<Cluster>,
         session: Rc<Session>,
-    ) -> Result<impl Future<Output = ()> + use<>, Vec<NodeId>> {
+    ) -> impl Future<Output = ()> + use<> {
         let nodes = cluster.view.peer_ids();
         let results = join_all(nodes.iter().map(|node| open(&cluster, *node))).await;
-        let (mut streams, mut unreachable) = (BTreeMap::new(), Vec::new());
-        for (node, result) in nodes.into_iter().zip(results) {
-            match result {
-                Ok(stream) => drop(streams.insert(node, stream)),
-                Err(CallError::Unreachable) => unreachable.push(node),
-                Err(CallError::NotRunning) => {}
-            }
-        }
-        if !unreachable.is_empty() {
-            return Err(unreachable);
-        }
+        let mut streams: BTreeMap<_, _> = nodes.into_iter().zip(results).collect();
         let (guard, mut removed) = oneshot::channel();
         self.push_monitor(Monitor::Client { session: Rc::clone(&session), _guard: Some(guard) });
-        let clients = Rc::clone(&self.clients);
-        Ok(async move {
+        let (clients, clock) = (Rc::clone(&self.clients), Rc::clone(&self.clock));
+        async move {
             let (mut known, mut relays) = (BTreeSet::new(), FuturesUnordered::new());
             let mut changes = cluster.view.changes();
             loop {
                 for node in cluster.view.peer_ids().into_iter().filter(|it| known.insert(*it)) {
-                    relays.push(relay(&cluster, &clients, &session, node, streams.remove(&node)));
+                    let stream = streams.remove(&node).flatten();
+                    relays.push(relay(&cluster, &clients, &*clock, &session, node, stream));
                 }
                 tokio::select! {
                     biased;
@@ -126,7 +116,7 @@ impl Instruments {
                     Some(()) = relays.next() => {}
                 }
             }
-        })
+        }
     }
 
     /// Returns this node's commands for a monitor on another node.
@@ -149,7 +139,7 @@ impl Instruments {
         self.retain_monitors(|monitor| !monitor.is(session));
     }
 
-    /// Disconnects all monitors, which could not be shown every command.
+    /// Disconnects all monitors and ends all feeds, which could not be shown every command.
     pub(crate) fn close_monitors(&self) {
         self.retain_monitors(|monitor| {
             if let Monitor::Client { session, .. } = monitor {
@@ -175,6 +165,10 @@ impl Instruments {
     }
 
     fn push_monitor(&self, monitor: Monitor) {
+        if let Monitor::Client { session, .. } = &monitor {
+            // The ACL check denies monitors the keyspace.
+            session.auth.restrict();
+        }
         self.retain_monitors(|it| matches!(it, Monitor::Client { .. }) || it.feed().is_some());
         self.monitors.borrow_mut().push(monitor);
         self.is_monitored.set(true);
@@ -187,52 +181,56 @@ impl Instruments {
     }
 }
 
-async fn open(cluster: &Cluster, node: NodeId) -> Result<OutputStream, CallError> {
+async fn open(cluster: &Cluster, node: NodeId) -> Option<OutputStream> {
     let body = wire::request::Body::Monitor(wire::Monitor {});
-    remote::call(cluster, node, body).await.map(|(_, stream)| stream)
+    remote::call(cluster, node, body).await.ok().map(|(_, stream)| stream)
 }
 
 /// Shows the commands of `node` to a monitor, for as long as that node is a member.
 async fn relay(
     cluster: &Cluster,
     clients: &Clients,
+    clock: &dyn Clock,
     session: &Rc<Session>,
     node: NodeId,
     mut stream: Option<OutputStream>,
 ) {
-    let mut unreachable_since: Option<Instant> = None;
+    let is_member = || cluster.view.topology().node(node).is_some();
+    let notify = |state: &str| {
+        if is_member() {
+            let (time, address) = (format_time(clock.unix_us()), remote::address_of(cluster, node));
+            let line = format!(r#"{time} [0 {address}] "ECHO" "quoris: this node is {state}""#);
+            clients.push(session, |reply| reply.simple(&line));
+        }
+    };
     loop {
-        while let Some(stream) = &mut stream
-            && let Some(lines) = stream.next().await
-        {
-            let lines = String::from_utf8_lossy(&lines);
-            clients.push(session, |reply| lines.lines().for_each(|line| reply.simple(line)));
+        if let Some(mut stream) = stream.take() {
+            while let Some(lines) = stream.next().await {
+                let lines = String::from_utf8_lossy(&lines);
+                clients.push(session, |reply| lines.lines().for_each(|line| reply.simple(line)));
+            }
         }
-        sleep(RECONNECT_DELAY).await;
-        if cluster.view.topology().node(node).is_none() {
-            return;
+        notify("not monitored");
+        while stream.is_none() {
+            sleep(RECONNECT_DELAY).await;
+            if !is_member() {
+                return;
+            }
+            stream = open(cluster, node).await;
         }
-        if stream.is_some() && !cluster.peers.refuses_connections(node.raft_id()).await {
-            return session.transport.kill();
-        }
-        let result = open(cluster, node).await;
-        // A node that starts or joins accepts connections shortly before it answers calls.
-        unreachable_since = matches!(result, Err(CallError::Unreachable))
-            .then(|| unreachable_since.unwrap_or_else(Instant::now));
-        let limit = 2 * cluster.peers.timing().quorum_timeout();
-        if unreachable_since.is_some_and(|since| since.elapsed() > limit) {
-            return session.transport.kill();
-        }
-        stream = result.ok();
+        notify("now monitored");
     }
+}
+
+fn format_time(unix_us: u64) -> String {
+    format!("{}.{:06}", unix_us / 1_000_000, unix_us % 1_000_000)
 }
 
 /// Formats one line: time, database, client address and arguments. Script calls show `lua` as the
 /// address.
 pub(crate) fn format_line(executed: &ExecutedCommand<'_>, source: Source, now_us: u64) -> String {
-    let mut line = String::new();
-    let (seconds, micros) = (now_us / 1_000_000, now_us % 1_000_000);
-    let _ = write!(line, "{seconds}.{micros:06} [{} ", executed.db);
+    let mut line = format_time(now_us);
+    let _ = write!(line, " [{} ", executed.db);
     let _ = match source {
         Source::Client => write!(line, "{}]", executed.session.endpoint.peer),
         Source::Script => write!(line, "lua]"),

@@ -132,6 +132,8 @@ errors! {
     EXEC_ABORT = "EXECABORT Transaction discarded because of previous errors.";
     /// A node command inside `EXEC` that would have to reply asynchronously.
     NOT_IN_EXEC = "ERR This command cannot be part of a transaction";
+    /// A client in `MONITOR` mode reads, writes or publishes. Redis treats it as a replica.
+    MONITOR_KEYSPACE = "ERR Replica can't interact with the keyspace";
     /// `MONITOR` inside `EXEC`.
     MONITOR_DENIED = "ERR MONITOR isn't allowed for DENY BLOCKING client";
     /// `SSUBSCRIBE` inside `EXEC`. The other subscribe commands are allowed there.

@@ -1,9 +1,12 @@
 //! ACL LOG.
 
+use std::collections::BTreeMap;
+
 use quoris_engine::options;
 use quoris_engine::spec::{integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::Outcome;
+use quoris_gateway::acl::MERGE_WINDOW_MS;
 use quoris_gateway::registry::NodeReply;
 use quoris_resp::{Reply, Writer};
 
@@ -26,6 +29,9 @@ pub(super) const LOG: NodeCommand = NodeCommand::new(
 );
 
 const DEFAULT_COUNT: i64 = 10;
+/// A node reports at least this many records for a merged reply, because its older records can be
+/// part of the cluster's newest.
+const MERGED_COUNT_MIN: i64 = 128;
 
 fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let count = match args.try_get(2) {
@@ -37,6 +43,7 @@ fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
         Some(arg) => options::integer(arg)?,
         None => DEFAULT_COUNT,
     };
+    let count = if cx.is_merged() { count.max(MERGED_COUNT_MIN) } else { count };
     let records = cx.gateway.acl.log.latest(usize::try_from(count).unwrap_or(0));
     let now_ms = cx.gateway.clock.unix_ms();
     reply.array(records.len());
@@ -69,6 +76,34 @@ fn merge_logs(args: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
     };
     let mut records: Vec<_> = merge::elements(replies).collect();
     records.sort_by_key(|it| std::cmp::Reverse(merge::integer_field(it, "timestamp-last-updated")));
-    records.truncate(usize::try_from(count).unwrap_or(0));
-    Reply::Array(records)
+    let (mut merged, mut positions) = (Vec::<Reply>::new(), BTreeMap::<_, usize>::new());
+    for record in &records {
+        let denial = ["reason", "context", "object", "username"]
+            .map(|name| merge::field(record, name).and_then(Reply::as_bytes));
+        match positions.get(&denial).map(|position| &mut merged[*position]) {
+            Some(newer) if is_within_window(newer, record) => add_record(newer, record),
+            _ => {
+                positions.insert(denial, merged.len());
+                merged.push(record.clone());
+            }
+        }
+    }
+    merged.truncate(usize::try_from(count).unwrap_or(0));
+    Reply::Array(merged)
+}
+
+fn is_within_window(newer: &Reply, older: &Reply) -> bool {
+    let gap_ms = merge::integer_field(newer, "timestamp-created")
+        .saturating_sub(merge::integer_field(older, "timestamp-last-updated"));
+    gap_ms <= MERGE_WINDOW_MS.cast_signed()
+}
+
+fn add_record(newer: &mut Reply, older: &Reply) {
+    let mut combine = |name, rule: fn(i64, i64) -> i64| {
+        let value = rule(merge::integer_field(newer, name), merge::integer_field(older, name));
+        merge::set_field(newer, name, value);
+    };
+    combine("count", i64::saturating_add);
+    combine("entry-id", i64::min);
+    combine("timestamp-created", i64::min);
 }

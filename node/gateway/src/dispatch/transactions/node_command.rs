@@ -29,9 +29,6 @@ impl Gateway {
         if !entry.has_handler {
             return;
         }
-        if session.in_exec.get() {
-            session.activity.last_command.set(Some(entry.command_index));
-        }
         let mut reply = Writer::new(output, session.options.protocol.get())
             .with_limit(self.service.output_bytes_max());
         let outcome = self.run_node_command(entry, session, args, &mut reply);
