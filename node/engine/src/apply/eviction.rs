@@ -15,7 +15,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
-use core::ptr;
+use core::{array, ptr};
 
 use crate::apply::engine::Engine;
 use crate::keyspace::usage::{frequency, idle_seconds};
@@ -68,6 +68,10 @@ impl EvictionPolicy {
         rng: &mut Rng,
     ) -> impl Iterator<Item = (u16, &'a Entry)> + use<'s, 'a> {
         let victim_count = (sample.len() / self.samples_per_victim.max(1)).max(1);
+        // Ranks age only when they are sampled, so a whole shortlist can consist of hot keys that
+        // several samples have shared.
+        let idle_min =
+            if self.order == EvictionOrder::Lru { self.median_idle(sample, now_ms) / 2 } else { 0 };
         let needs_rerank =
             self.is_access_based() && self.shortlist(sample, victim_count, now_ms, rng);
         sample.iter().for_each(|(_, entry)| entry.prefetch());
@@ -91,11 +95,27 @@ impl EvictionPolicy {
         }
         let mut remaining = victim_count;
         sample.retain(|(_, entry)| {
+            if remaining > 0 && idle(entry) < idle_min {
+                entry.set_rank(EvictionRank::default());
+                return false;
+            }
             let is_victim = remaining > 0 && !selected.contains(&ptr::from_ref(*entry));
             remaining -= usize::from(is_victim);
             is_victim
         });
         sample.drain(..)
+    }
+
+    /// Estimates the median idle time of a nonempty sample, in seconds, from one entry per run. A key
+    /// that the policy cannot evict counts as 0.
+    fn median_idle(self, sample: &[(u16, &Entry)], now_ms: u64) -> u32 {
+        let entries: [_; RUNS] = array::from_fn(|run| sample[run * sample.len() / RUNS].1);
+        entries.iter().for_each(|entry| entry.prefetch());
+        let mut idle = entries.map(|entry| {
+            let is_evictable = !self.volatile_only || entry.expire_at_ms().is_some();
+            if is_evictable { idle_seconds(entry.access(), now_ms) } else { 0 }
+        });
+        *idle.select_nth_unstable(RUNS / 2 - 1).1
     }
 
     fn is_access_based(self) -> bool {
@@ -303,6 +323,18 @@ mod tests {
         let random = victim_numbers(&engine, EvictionOrder::Random, false);
         let mean = random.iter().sum::<usize>() / random.len();
         assert!((1000..3000).contains(&mean), "{mean}");
+    }
+
+    #[test]
+    fn lru_keeps_recently_used_keys_whose_rank_has_aged() {
+        let engine = engine_with_keys(4000);
+        for name in (3400..4000).map(|n| format!("key:{n}")) {
+            let entry = engine.keyspace.find(0, name.as_bytes()).unwrap();
+            entry.set_access((NOW_MS / 1000) as u32);
+            entry.set_rank(EvictionRank::MAX);
+        }
+        let victims = victim_numbers(&engine, EvictionOrder::Lru, false);
+        assert!(victims.iter().all(|n| *n < 3400), "{victims:?}");
     }
 
     #[test]
