@@ -497,7 +497,7 @@ const MUTANTS: &[Mutant] = &[
         original: "let kind = if sharded { Kind::Shard } else { Kind::Channel };",
         replacement: r#"ORIGINAL
             if ENABLED && let Some(script) = &*self.script.borrow() {
-                script.gateway.pubsub.publish_logged(kind, (channel, b"rolled-back 0"), true);
+                script.gateway.pubsub.publish_logged(kind, (channel, b"rolled-back 0"), Some(quoris_types::LogIndex(0)));
             }"#,
     },
     Mutant {

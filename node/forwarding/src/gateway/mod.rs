@@ -59,6 +59,9 @@ struct Stream {
     is_confirmed: bool,
     /// The version of the ACL users that the leader was last told.
     acl_version: u64,
+    /// The log entries whose delivery was last reported, and last awaited by the leader.
+    delivered_index: u64,
+    awaited_index: u64,
     sender: Sender<wire::GatewayMessage>,
 }
 
@@ -86,6 +89,8 @@ pub enum Event {
     Opened(Settlement),
     /// Deliver it to the subscribers.
     Publication(wire::Publication),
+    /// Call [`Forwarder::on_delivered`] with the last applied entry.
+    DeliveryAwaited,
 }
 
 /// The outcomes of earlier requests, as a new stream reports them.
@@ -159,7 +164,16 @@ impl Forwarder {
     pub fn open(&mut self, shard: ShardId, link: Link, seed: u64) -> wire::Open {
         self.last_epoch += 1;
         let (epoch, acl_version, sender) = (self.last_epoch, self.acl_version, Sender::new(link));
-        self.streams.push(Stream { shard, epoch, link, is_confirmed: false, acl_version, sender });
+        self.streams.push(Stream {
+            shard,
+            epoch,
+            link,
+            is_confirmed: false,
+            acl_version,
+            delivered_index: 0,
+            awaited_index: 0,
+            sender,
+        });
         let session = self.sessions.entry(shard).or_default();
         wire::Open {
             session: *session.id.get_or_insert(seed),
@@ -210,7 +224,8 @@ impl Forwarder {
         shard: ShardId,
         message: wire::LeaderMessage,
     ) -> Result<Option<Event>, StreamError> {
-        use leader_message::Body::{Ended, FeedIndex, Opened, Probe, Publication};
+        use leader_message::Body::{AwaitedIndex, Ended, FeedIndex, Opened, Probe, Publication};
+        let has_feed = shard != self.own_shard;
         match (message.body.ok_or(StreamError::InvalidMessage)?, self.stream(shard)) {
             (Opened(opened), None) => {
                 return Ok(Some(Event::Opened(self.on_opened(shard, opened))));
@@ -221,6 +236,13 @@ impl Forwarder {
                 return Err(StreamError::Ended);
             }
             (Probe(probe), Some(stream)) => stream.send(0, Body::Probe(probe)),
+            (AwaitedIndex(index), Some(stream)) if has_feed => {
+                stream.send(0, Body::DeliveredIndex(index));
+            }
+            (AwaitedIndex(index), Some(stream)) => {
+                stream.awaited_index = index;
+                return Ok(Some(Event::DeliveryAwaited));
+            }
             (FeedIndex(log_index), _) => {
                 self.session(shard).feed_position =
                     Some(wire::Position { log_index, ordinal: u64::MAX });
@@ -232,6 +254,16 @@ impl Forwarder {
             (body, _) => return Ok(Some(Event::Client(message.client, body))),
         }
         Ok(None)
+    }
+
+    /// Records that the subscribers have the messages of this node's log up to entry `index`.
+    pub fn on_delivered(&mut self, index: u64) {
+        if let Some(stream) = self.stream(self.own_shard)
+            && stream.delivered_index < stream.awaited_index.min(index)
+        {
+            stream.delivered_index = index;
+            stream.send(0, Body::DeliveredIndex(index));
+        }
     }
 
     /// Records that a leader has ended the latest confirmed stream, which may be closed already.

@@ -39,6 +39,8 @@ pub enum Event {
     ServeBlocked,
     /// [`Stream::keyspace_events`] has changed.
     KeyspaceEvents,
+    /// The gateway's subscribers have the messages of the log up to this entry.
+    Delivered(u64),
 }
 
 /// A gateway's stream. It is valid for one epoch and one term. Once it is closed, none of its proxies
@@ -64,6 +66,8 @@ pub struct Stream {
     waiting_bytes: usize,
     /// While it has a feed, the log index that was last reported on it.
     feed_index: Option<u64>,
+    /// The latest entry passed to [`Stream::await_delivery`]. `None` until the stream is confirmed.
+    awaited_index: Option<u64>,
     keyspace_events: KeyspaceEvents,
     task: Option<Waker>,
 }
@@ -88,6 +92,7 @@ impl Stream {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             feed_index: None,
+            awaited_index: None,
             keyspace_events: KeyspaceEvents::default(),
             task: None,
         }
@@ -115,6 +120,7 @@ impl Stream {
             let executed = records.filter(|_| !is_expired).map(to_wire).collect();
             let opened = wire::Opened { is_expired, executed, has_feed_gap, term: self.term.0 };
             self.send(0, Body::Opened(opened));
+            self.awaited_index = Some(0);
         }
         if epoch != self.epoch {
             self.close();
@@ -132,6 +138,7 @@ impl Stream {
         Some(match message.body {
             Some(Body::Request(request)) => Event::Request(request),
             Some(Body::Settings(settings)) => Event::Configure(settings),
+            Some(Body::DeliveredIndex(index)) => Event::Delivered(index),
             Some(Body::Closed(_)) => Event::Closed,
             Some(Body::Unblock(wire::Unblock { reason })) => Event::Unblock(match reason {
                 Some(Reason::Timeout(_)) => UnblockReason::Timeout,
@@ -281,6 +288,17 @@ impl Stream {
             self.feed_index = Some(index);
             self.send(0, Body::FeedIndex(index));
         }
+    }
+
+    /// Requests an [`Event::Delivered`] for the applied entry at `index`. Returns false if the stream
+    /// is not open.
+    pub fn await_delivery(&mut self, index: u64) -> bool {
+        let Some(awaited) = self.awaited_index.filter(|_| !self.is_closed()) else { return false };
+        if awaited < index {
+            self.awaited_index = Some(index);
+            self.push(0, Body::AwaitedIndex(index));
+        }
+        true
     }
 
     /// The notifications that the gateway has requested.

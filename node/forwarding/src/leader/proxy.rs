@@ -38,6 +38,7 @@ pub struct Proxy {
     /// The version of the ACL users with which the gateway has checked it.
     acl_version: u64,
     is_reported_blocked: bool,
+    has_published: bool,
     /// The number of its commands and transactions that the shard has rejected.
     rejected_count: usize,
     /// Invalidations that must follow its response, which may contain the stale values.
@@ -129,6 +130,17 @@ impl Proxy {
         stream.waiting.push_back((self.client, self.request_bytes));
         stream.waiting_bytes += self.request_bytes;
         stream.sender.set_full(stream.waiting_bytes > WAITING_BYTES_MAX);
+    }
+
+    /// Records that the request publishes a message through the log.
+    pub fn on_publish(&mut self) {
+        self.has_published = true;
+    }
+
+    /// Whether [`Proxy::on_publish`] has been called since the last call of this.
+    #[inline]
+    pub fn take_published(&mut self) -> bool {
+        std::mem::take(&mut self.has_published)
     }
 
     /// Tells the gateway, once, that its command blocks. `rewritten` replaces it if it is sent again.

@@ -157,6 +157,7 @@ impl ParkedClients {
             | ConnectionState::Batch
             | ConnectionState::FirstAttempt
             | ConnectionState::Forwarding
+            | ConnectionState::Delivery
             | ConnectionState::AsyncCommand { .. }
             | ConnectionState::Blocked { .. } => {}
         }

@@ -313,6 +313,7 @@ impl Connection<'_> {
             ConnectionState::Ready
                 | ConnectionState::Batch
                 | ConnectionState::InFlight
+                | ConnectionState::Delivery
                 | ConnectionState::Lease
                 | ConnectionState::Expiry
                 | ConnectionState::Speculation

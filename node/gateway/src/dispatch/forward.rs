@@ -16,7 +16,7 @@ use crate::forwarding::{awaits_all_nodes, defer_completion};
 use crate::gateway::chunk::ParsedCommand;
 use crate::registry::node_error;
 use crate::registry::{CommandEntry, MultiRole, Pipelining};
-use crate::session::ConnectionState;
+use crate::session::{ConnectionState, HoldReason};
 
 const WAIT_FOR_REPLIES: StepResult = StepResult::ParkAndRetry(ConnectionState::Batch);
 
@@ -53,8 +53,13 @@ impl Runner<'_> {
             _ => return self.wait_for_own_writes(entry),
         };
         let is_pipelined = matches!(kind, UnitKind::Read | UnitKind::Write);
-        let may_follow = is_pipelined && !(self.has_deferred_message && entry.uses_interpreter);
-        if let Some(step) = self.wait_to_forward(may_follow, (kind.writes(), entry.pauses_as_write))
+        if entry.uses_interpreter
+            && let Some(step) = self.wait_for_own_messages()
+        {
+            return Some(step);
+        }
+        if let Some(step) =
+            self.wait_to_forward(is_pipelined, (kind.writes(), entry.pauses_as_write))
         {
             return Some(step);
         }
@@ -106,6 +111,16 @@ impl Runner<'_> {
         }
         self.gateway.parked.await_entry();
         Some(StepResult::ParkAndRetry(ConnectionState::Leader))
+    }
+
+    /// Parks a command that can publish through the log, until it cannot overtake the client's earlier
+    /// `PUBLISH` commands.
+    fn wait_for_own_messages(&self) -> Option<StepResult> {
+        if self.has_deferred_message {
+            return Some(WAIT_FOR_REPLIES);
+        }
+        let is_held = self.session.transport.is_held_for(HoldReason::Publish);
+        is_held.then_some(StepResult::ParkAndRetry(ConnectionState::Delivery))
     }
 
     /// Returns the step for a command that cannot be collected yet. Unless `may_follow` is set, it
@@ -198,13 +213,17 @@ impl Runner<'_> {
         // see the effect of node commands such as `SELECT`.
         let has_barrier = self.is_barrier(transaction);
         let publishes = self.has_queued(|_, it| it.pipelining == Pipelining::AfterCommit);
-        let may_overtake = self.has_deferred_message
-            && (transaction.has_scripts || publishes && transaction.writes());
-        let may_follow = !(is_local
-            || has_checks
-            || has_barrier
-            || may_overtake
-            || client.borrow().keeps_watches());
+        // A message in the log would precede every change of the client's own subscriptions.
+        let logs_messages = publishes
+            && transaction.writes()
+            && !self.has_queued(|_, it| it.command.spec.name.ends_with("subscribe"));
+        if (transaction.has_scripts || logs_messages)
+            && let Some(step) = self.wait_for_own_messages()
+        {
+            return step;
+        }
+        let may_follow =
+            !(is_local || has_checks || has_barrier || client.borrow().keeps_watches());
         let pauses = (transaction.writes(), transaction.pauses_as_write);
         if let Some(step) = self.wait_to_forward(may_follow, pauses) {
             return step;
@@ -221,7 +240,7 @@ impl Runner<'_> {
         }
         let parts: Vec<_> = transaction
             .requests()
-            .map(|(kind, it)| self.part_of(&transaction, kind, &it))
+            .map(|(kind, it)| self.part_of(&transaction, kind, &it, logs_messages))
             .collect();
         if is_local {
             self.count_call(entry);
@@ -233,7 +252,7 @@ impl Runner<'_> {
         }
         let mut commands = Vec::new();
         let command_count = self.encode_transaction((&transaction, &parts), args, &mut commands);
-        self.has_deferred_message |= publishes && !transaction.writes();
+        self.has_deferred_message |= publishes && !logs_messages;
         let has_local_parts = parts.iter().any(|part| !matches!(part, Part::Leader));
         let forwarded = ForwardedTransaction {
             command_count,
@@ -257,12 +276,18 @@ impl Runner<'_> {
     }
 
     /// Decides where a queued command runs.
-    fn part_of(&self, transaction: &Transaction, kind: ItemKind, request: &Request<'_>) -> Part {
+    fn part_of(
+        &self,
+        transaction: &Transaction,
+        kind: ItemKind,
+        request: &Request<'_>,
+        logs_messages: bool,
+    ) -> Part {
         let entry = self.gateway.registry.entry(request.command_index);
         match (self.recheck_permissions(request), entry.command.spec.name) {
             (Some(error), _) => Part::Error(error),
             _ if kind != ItemKind::Node => Part::Leader,
-            (_, "publish" | "spublish") if transaction.writes() => Part::Publish,
+            (_, "publish" | "spublish") if logs_messages => Part::Publish,
             // The leader encodes all replies in one protocol.
             (_, "hello") if request.args.len() > 1 => Part::Error(node_error::NOT_IN_EXEC),
             // Only the leader could answer it, and no replica could repeat the reply.

@@ -13,6 +13,7 @@ use quoris_shard_api::{
 };
 
 use super::checks::{Access, Checked, Refusal, Subject};
+use super::forward::PUBLISH_COMMAND;
 use super::run::{Runner, StepResult};
 use crate::acl::Requirement;
 use crate::clients::OUTPUT_PAUSE_BYTES;
@@ -146,6 +147,9 @@ impl Runner<'_> {
         } else if entry.multi_role != MultiRole::Select || self.session.proxy().is_none() {
             // The gateway of a proxy answers `SELECT` itself.
             transaction.push(&request, kind);
+        }
+        if let Some(proxy) = self.session.proxy().filter(|_| args.get(0) == PUBLISH_COMMAND) {
+            proxy.state.borrow_mut().on_publish();
         }
         transaction.has_scripts |= entry.uses_interpreter;
         transaction.has_leader_only_read |= entry.is_leader_only_read;

@@ -3,8 +3,12 @@
 //!
 //! Messages have a position, so a feed continues on the next leader. Notifications do not, because a
 //! replica produces them only on request.
+//!
+//! The response to a request with such a message waits until the gateways with subscribers have
+//! delivered it, from their feed or from their own log. No later command can then overtake it.
 
 use std::cell::RefCell;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use quoris_engine::effects::EventClass;
@@ -14,7 +18,7 @@ use quoris_proto::forwarding as wire;
 use crate::gateway::Gateway;
 use crate::pubsub::backlog::end_of;
 use crate::pubsub::notifications::for_each_key_message;
-use crate::session::Kind;
+use crate::session::{HoldReason, Kind, Session};
 
 /// Returns the messages that a gateway has missed, or `None` if they are not all known.
 pub(super) fn missed_messages(
@@ -49,6 +53,22 @@ pub(crate) fn publish(gateway: &Gateway, kind: Kind, message: (&[u8], &[u8])) {
         }
         _ => backlog.discard_through(index),
     }
+}
+
+/// Has a proxy wait until the other gateways have delivered the messages in the log. Returns false if
+/// there is nothing to wait for.
+#[cold]
+pub(super) fn await_delivery(gateway: &Gateway, proxy: &Rc<Session>) -> bool {
+    for stream in gateway.inbound_streams.borrow().values() {
+        let stream = &mut *stream.borrow_mut();
+        gateway.pubsub.hold_for_log(proxy, stream.node(), |index| stream.await_delivery(index));
+    }
+    proxy.transport.is_held_for(HoldReason::Publish)
+}
+
+/// Reports the applied entries as delivered, if the leader of this node's shard waits for that.
+pub(crate) fn report_delivery(gateway: &Gateway) {
+    gateway.forwarder.borrow_mut().on_delivered(end_of(gateway.service.applied_index()).0);
 }
 
 /// Sends a keyspace event to the feeds whose gateway has enabled it and has a subscriber for it.

@@ -198,6 +198,9 @@ impl StreamTask {
             // It can overtake the settings that create the proxy.
             (Event::Unblock(_), None) => {}
             (Event::Request(_), None) => self.stream.borrow_mut().close(),
+            (Event::Delivered(index), _) => {
+                gateway.pubsub.acknowledge_log(self.stream.borrow().node(), index);
+            }
             (Event::ServeBlocked, _) => gateway.service.retry_blocked(),
             (Event::KeyspaceEvents, _) => feed::update_notifications(gateway),
             (Event::Closed, _) => {
@@ -217,6 +220,7 @@ impl Drop for StreamTask {
     fn drop(&mut self) {
         self.stream.borrow_mut().close();
         self.proxies.values().for_each(|proxy| proxy.transport.kill());
+        self.gateway.pubsub.acknowledge_log(self.stream.borrow().node(), u64::MAX);
         let mut streams = self.gateway.inbound_streams.borrow_mut();
         if streams.get(&self.session).is_some_and(|it| Rc::ptr_eq(it, &self.stream)) {
             streams.remove(&self.session);

@@ -17,7 +17,7 @@ use quoris_types::{LogIndex, RaftId};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{RETRY_INTERVAL, advance};
+use super::{RETRY_INTERVAL, advance, feed};
 use crate::gateway::Gateway;
 use crate::session::{Kind, Session};
 
@@ -146,6 +146,7 @@ async fn run_stream(
                     let kind = if message.sharded { Kind::Shard } else { Kind::Channel };
                     gateway.pubsub.deliver_from_feed(kind, (&message.channel, &message.payload));
                 }
+                Some(Event::DeliveryAwaited) => feed::report_delivery(gateway),
                 None => {}
             }
         }

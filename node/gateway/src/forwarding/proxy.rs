@@ -25,6 +25,7 @@ use quoris_resp::Protocol;
 use quoris_shard_api::{Client as _, ForwardedRequest, UnblockReason};
 use tokio::time::Instant;
 
+use super::feed;
 use crate::clients::LARGE_OUTPUT_BYTES;
 use crate::dispatch::process_input;
 use crate::gateway::Gateway;
@@ -244,7 +245,10 @@ fn holds(gateway: &Gateway, assumption: &Assumption) -> bool {
     }
 }
 
-fn respond(gateway: &Gateway, session: &Session, proxy: &Proxy) {
+fn respond(gateway: &Gateway, session: &Rc<Session>, proxy: &Proxy) {
+    if proxy.state.borrow_mut().take_published() && feed::await_delivery(gateway, session) {
+        return session.state.set(ConnectionState::Delivery);
+    }
     // The request may have ended inside a transaction.
     session.transaction.take();
     let output = session.transport.take_output();

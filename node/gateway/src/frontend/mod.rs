@@ -154,6 +154,7 @@ impl Frontend for Gateway {
                 self.tracking.invalidate_all();
                 self.close_standalone_subscribers(|_| true);
                 self.pubsub.backlog.borrow_mut().discard_through(self.service.applied_index());
+                feed::report_delivery(self);
             }
             ShardEvent::LeadershipLost => {
                 self.close_inbound_streams();
@@ -189,8 +190,10 @@ impl Frontend for Gateway {
             }
             Effect::Publish { channel, message, sharded } => {
                 let kind = if *sharded { Kind::Shard } else { Kind::Channel };
-                self.pubsub.publish_logged(kind, (channel, message), is_proposer);
+                let proposed_at = self.service.applied_index().filter(|_| is_proposer);
+                self.pubsub.publish_logged(kind, (channel, message), proposed_at);
                 feed::publish(self, kind, (channel, message));
+                feed::report_delivery(self);
             }
             _ => {}
         }

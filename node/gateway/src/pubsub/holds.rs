@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::clients::Clients;
-use crate::session::{HoldReason, Session};
+use crate::session::{ConnectionState, HoldReason, Session};
 
 /// One peer's progress in a numbered sequence. Each number is the highest of its kind.
 #[derive(Default)]
@@ -117,6 +117,9 @@ impl Holds {
             while let Some(round) = rounds.pop_front_if(is_settled) {
                 for (session, end) in round.clients {
                     session.transport.release_hold(self.reason, end);
+                    if session.state() == ConnectionState::Delivery {
+                        session.unpark();
+                    }
                     clients.flusher.mark_dirty(&session);
                 }
             }

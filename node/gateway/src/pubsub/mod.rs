@@ -33,7 +33,7 @@
 //!
 //! A standalone client outlives the leader, and would not notice a message that was lost with it.
 //! It therefore gets the messages of scripts and transactions from the log of its own node, or
-//! from the feed of another shard.
+//! from the feed of another shard. Their replies wait for that in the same way as that to `PUBLISH`.
 
 pub(crate) mod backlog;
 mod gaps;
@@ -55,7 +55,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quoris_cluster::Cluster;
 use quoris_proto::pubsub as wire;
-use quoris_types::RaftId;
+use quoris_types::{LogIndex, RaftId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -73,6 +73,13 @@ use crate::session::{HoldReason, Kind, Session};
 
 /// How long the reply to `PUBLISH` waits for other nodes.
 const PUBLISH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Where a message comes from.
+#[derive(Clone, Copy)]
+enum Origin<'a> {
+    Client(&'a Rc<Session>),
+    Log(LogIndex),
+}
 
 /// Delivers published messages to local subscribers, other nodes and Redis replicas.
 pub struct PubSub {
@@ -128,21 +135,16 @@ impl PubSub {
         message: (&[u8], &[u8]),
         publisher: Option<Publisher<'_>>,
     ) -> usize {
-        let remote = self.relay(kind, message, Some(session));
+        let remote = self.relay(kind, message, Origin::Client(session));
         self.hub.deliver(kind, message, publisher) + usize::from(session.is_standalone()) * remote
     }
 
     /// Passes a message to the Redis replicas and to every node that needs it, and counts the
-    /// receivers on those nodes. A message without a `publisher` comes from the log.
-    fn relay(
-        &self,
-        kind: Kind,
-        (channel, payload): (&[u8], &[u8]),
-        publisher: Option<&Rc<Session>>,
-    ) -> usize {
+    /// receivers on those nodes.
+    fn relay(&self, kind: Kind, (channel, payload): (&[u8], &[u8]), origin: Origin<'_>) -> usize {
         self.has_published.set(true);
         self.redis_replicas.on_message(kind, channel, payload);
-        let (sharded, is_logged) = (kind == Kind::Shard, publisher.is_none());
+        let (sharded, is_logged) = (kind == Kind::Shard, matches!(origin, Origin::Log(_)));
         let buckets = LazyCell::new(|| buckets_of_message(channel, is_logged));
         let queued = LazyCell::new(|| {
             let mut payload = Bytes::from([channel, payload].concat());
@@ -158,7 +160,15 @@ impl PubSub {
             };
             receivers += count;
             let number = peer.push(queued.0.clone(), queued.1);
-            let Some(session) = publisher else { continue };
+            let session = match origin {
+                Origin::Client(session) => session,
+                Origin::Log(index) => {
+                    if count > 0 {
+                        peer.log_index = index.0;
+                    }
+                    continue;
+                }
+            };
             session
                 .waits
                 .longest_relay_queue
@@ -192,12 +202,41 @@ impl PubSub {
 
     /// Publishes a message of an applied log entry. The proposer sends it to all subscribers except
     /// the standalone clients of other nodes, which get it from their own log or from a feed.
-    pub(crate) fn publish_logged(&self, kind: Kind, message: (&[u8], &[u8]), is_proposer: bool) {
-        if is_proposer {
-            self.relay(kind, message, None);
+    /// `proposed_at` is the entry's index if this node is the proposer.
+    pub(crate) fn publish_logged(
+        &self,
+        kind: Kind,
+        message: (&[u8], &[u8]),
+        proposed_at: Option<LogIndex>,
+    ) {
+        if let Some(index) = proposed_at {
+            self.relay(kind, message, Origin::Log(index));
         }
-        self.hub
-            .deliver_to(kind, message, &mut None, |it| is_proposer || it.session.is_standalone());
+        self.hub.deliver_to(kind, message, &mut None, |it| {
+            proposed_at.is_some() || it.session.is_standalone()
+        });
+    }
+
+    /// Holds a proxy until `node` has delivered the messages in the log for which it has subscribers.
+    /// `request_ack` asks it to acknowledge an entry, and returns whether it can.
+    pub(crate) fn hold_for_log(
+        &self,
+        proxy: &Rc<Session>,
+        node: RaftId,
+        request_ack: impl FnOnce(u64) -> bool,
+    ) {
+        if let Some(peer) = self.peers.borrow().get(&node).map(|it| it.borrow())
+            && request_ack(peer.log_index)
+        {
+            self.holds.hold(proxy, &peer.log_acks, peer.log_index);
+        }
+    }
+
+    /// Stops waiting for `node` to deliver the messages so far, up to the log entry at `index`.
+    pub(crate) fn acknowledge_log(&self, node: RaftId, index: u64) {
+        if let Some(peer) = self.peers.borrow().get(&node).map(|it| it.borrow()) {
+            self.holds.acknowledge(&peer.log_acks, index.min(peer.log_index));
+        }
     }
 
     /// Delivers a message or notification of another shard to the standalone clients.

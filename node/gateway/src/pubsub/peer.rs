@@ -29,6 +29,9 @@ const MESSAGE_OVERHEAD_BYTES: usize = 128;
 pub(super) struct Peer {
     /// Its progress in this node's messages.
     pub(super) acks: Rc<Acks>,
+    /// The latest log entry with a message for its subscribers, and its progress in such entries.
+    pub(super) log_index: u64,
+    pub(super) log_acks: Rc<Acks>,
     epoch: u64,
     queue: Queue,
     /// The messages that did not match its interest.
@@ -133,8 +136,8 @@ impl Peer {
     /// `filtered` describes the messages that were published before the node was known.
     pub(super) fn new(epoch: u64, queue_bytes_max: usize, filtered: Gaps) -> Self {
         let queue = Queue { bytes_max: queue_bytes_max, ..Queue::default() };
-        let (acks, stream) = Default::default();
-        Peer { acks, epoch, queue, filtered, generation: 0, stream }
+        let (acks, log_acks, stream) = Default::default();
+        Peer { acks, log_index: 0, log_acks, epoch, queue, filtered, generation: 0, stream }
     }
 
     pub(super) fn interest_bytes(&self) -> usize {

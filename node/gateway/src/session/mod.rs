@@ -66,6 +66,8 @@ pub enum ConnectionState {
     /// Its commands wait for a stream to the leader, or until it has read its output. Those of a
     /// proxy wait for the backlog of its stream.
     Forwarding,
+    /// Other nodes have yet to deliver the messages that it has published.
+    Delivery,
     /// `CLIENT PAUSE`.
     Paused,
     /// A batch in flight may modify a key that it watches.
@@ -90,8 +92,13 @@ pub enum ConnectionState {
 impl ConnectionState {
     /// Whether the command that parked the connection has not run, and is dispatched again.
     pub(crate) fn retries_command(self) -> bool {
-        use ConnectionState::{Expiry, InFlight, Leader, Lease, Paused, Script, Speculation};
-        matches!(self, Lease | Expiry | Leader | Paused | InFlight | Script | Speculation)
+        use ConnectionState::{
+            Delivery, Expiry, InFlight, Leader, Lease, Paused, Script, Speculation,
+        };
+        matches!(
+            self,
+            Lease | Expiry | Leader | Paused | InFlight | Script | Speculation | Delivery
+        )
     }
 
     /// Whether `CLIENT LIST` and `INFO` report the client as blocked.

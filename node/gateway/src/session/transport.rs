@@ -291,6 +291,10 @@ impl Transport {
         output.compact();
     }
 
+    pub(crate) fn is_held_for(&self, reason: HoldReason) -> bool {
+        self.holds[reason as usize].count.get() > 0
+    }
+
     pub(crate) fn is_output_held(&self) -> bool {
         self.is_output_held.get()
     }

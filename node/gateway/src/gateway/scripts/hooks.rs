@@ -119,6 +119,7 @@ impl ScriptHooks for NodeScriptHooks {
         let kind = if sharded { Kind::Shard } else { Kind::Channel };
         let script = self.script.borrow();
         script.as_ref().map_or(0, |script| {
+            script.session.proxy().inspect(|proxy| proxy.state.borrow_mut().on_publish());
             script.gateway.pubsub.receiver_count(&script.session, kind, channel)
         })
     }
