@@ -6,7 +6,7 @@ SHELL := /bin/bash
 .PHONY: help verify fix test test-all test-clients test-deploy tools dashboard docs run bench instructions sim mutants coverage oracle differential operator sanitize fuzz soak
 
 CARGO ?= cargo
-PORT ?= 7000
+PORT ?= 7400
 SEEDS ?= 20
 FROM ?= 1
 STEPS ?= 48
@@ -90,7 +90,7 @@ dashboard: ## Build the web dashboard (requires npm)
 docs: ## Build the manual as a site in target/manual
 	.ci/manual
 
-run: dashboard ## Run a local cluster of three shards with three nodes each on ports 7000 to 7008
+run: dashboard ## Run a local cluster of three shards with three nodes each on ports 7400 to 7408
 	$(CARGO) build --profile demo --locked -p quoris-server -p quoris-cluster-cli
 	exec target/demo/cluster-cli demo --port $(PORT)
 

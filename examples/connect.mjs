@@ -8,7 +8,7 @@ import { Cluster } from "ioredis";
 import { createCluster } from "redis";
 
 function seedUrl() {
-  const seed = process.argv[2] ?? process.env.REDIS_URL ?? "127.0.0.1:7000";
+  const seed = process.argv[2] ?? process.env.REDIS_URL ?? "127.0.0.1:7400";
   return new URL(seed.includes("://") ? seed : `redis://${seed}`);
 }
 

@@ -12,7 +12,7 @@ from redis.cluster import RedisCluster
 
 
 def connect():
-    seed = sys.argv[1] if len(sys.argv) > 1 else os.environ.get("REDIS_URL", "127.0.0.1:7000")
+    seed = sys.argv[1] if len(sys.argv) > 1 else os.environ.get("REDIS_URL", "127.0.0.1:7400")
     url = seed if "://" in seed else f"redis://{seed}"
     return RedisCluster.from_url(url, decode_responses=True)
 

@@ -6,7 +6,7 @@
 The `console` blocks of a page run in order; lines that start with `$ ` are commands. Use `sh` for
 blocks that cannot run here. Each page runs in its own Linux namespaces, where all ports are free,
 10.0.0.1 to 10.0.0.9 are local addresses, and no process outlives the page. A page that starts no
-node on port 7000 gets the demo cluster.
+node on port 7400 gets the demo cluster.
 
 - If output is shown, the command must print it. Any number matches any number, any ID matches any
   ID, whitespace is flexible, and `…` matches anything. If no output or only `…` is shown, the
@@ -176,7 +176,7 @@ def test_page(page):
     os.mkdir("/var/tmp/reader")
     terminal = Terminal("/var/tmp/reader")
     name, steps = os.path.relpath(page, ROOT), list(commands(page))
-    if not any(re.search(f"quoris-node.* --port 7000|{DEMO}", command) for _, command, _ in steps):
+    if not any(re.search(f"quoris-node.* --port 7400|{DEMO}", command) for _, command, _ in steps):
         steps = [[0, f"{DEMO} &", []], [0, "cluster-cli check", ["ok:"]], *steps]
     for number, command, expected in steps:
         failure = run(terminal, command, expected)

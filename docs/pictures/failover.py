@@ -5,7 +5,7 @@
 
 The image shows two terminals: a client that increments a counter, and an operator who kills the
 leader of the counter's shard. The output and its timing are recorded from a real demo cluster.
-Ports 7000 to 7008 must be free.
+Ports 7400 to 7408 must be free.
 """
 
 import html
@@ -20,12 +20,12 @@ import time
 
 COLUMNS, LINE, LEFT = 96, 19, 16
 CLIENT_ROWS, OPERATOR_ROWS = 7, 8
-CLIENT = "while sleep 0.1; do redis-cli -c -p 7001 incr hits; done"
+CLIENT = "while sleep 0.1; do redis-cli -c -p 7401 incr hits; done"
 # (delay in seconds, command)
 OPERATOR = [
     (2.0, "kill -9 $LEADER     # the leader of shard A"),
-    (1.8, "cluster-cli check 127.0.0.1:7001"),
-    (2.0, "cluster-cli log events 127.0.0.1:7001 2>&1 | grep 'without a leader'"),
+    (1.8, "cluster-cli check 127.0.0.1:7401"),
+    (2.0, "cluster-cli log events 127.0.0.1:7401 2>&1 | grep 'without a leader'"),
 ]
 FINAL_PAUSE_SECONDS = 4.0
 STYLE = """text { font: 13px ui-monospace, 'SF Mono', Menlo, Consolas, 'DejaVu Sans Mono', monospace; fill: #18201e; white-space: pre }
@@ -62,7 +62,7 @@ def record():
         cluster = spawn(f"exec cluster-cli demo --dir {directory}")
         while "Ctrl-C" not in cluster.stdout.readline():
             pass
-        info = subprocess.check_output(["redis-cli", "-p", "7000", "info", "server"], text=True)
+        info = subprocess.check_output(["redis-cli", "-p", "7400", "info", "server"], text=True)
         os.environ["LEADER"] = info.split("process_id:")[1].split()[0]
         client, operator = Recording(), Recording()
         client.add(f"$ {CLIENT}", "typed")

@@ -366,7 +366,7 @@ impl FromStr for Weight {
             Some(Self { shard: shard.into(), weight })
         };
         text.rsplit_once('=').and_then(parse).ok_or(ArgError::Expected(
-            "SHARD=WEIGHT with a non-negative weight, for example 127.0.0.1:7000=2",
+            "SHARD=WEIGHT with a non-negative weight, for example 127.0.0.1:7400=2",
         ))
     }
 }
@@ -392,8 +392,8 @@ mod tests {
 
     #[test]
     fn weight_accepts_address_as_shard_name() {
-        let weight = Weight { shard: "[::1]:7000".into(), weight: 2.5 };
-        assert_eq!("[::1]:7000=2.5".parse(), Ok(weight));
+        let weight = Weight { shard: "[::1]:7400".into(), weight: 2.5 };
+        assert_eq!("[::1]:7400=2.5".parse(), Ok(weight));
         for text in ["A", "A=", "A=-1", "A=NaN", "A=inf"] {
             assert!(text.parse::<Weight>().is_err(), "{text:?}");
         }

@@ -484,7 +484,7 @@ pub struct Demo {
     pub hosts: bool,
     /// Port of the first node; the others use consecutive ports, with standalone ports 200 and
     /// bus ports 10000 higher
-    #[arg(long, default_value_t = 7000, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: u16,
     /// Keep the data in this directory; by default it is deleted on exit
     #[arg(long, value_hint = ValueHint::DirPath)]

@@ -11,7 +11,7 @@ use super::{ArgError, BackupCommand, Cli, Command, ConfigCommand, JobsCommand, L
 use crate::{address::Address, endpoint::Endpoint};
 
 /// As a hidden default, it only reserves a field that [`Cli::select_nodes`] must overwrite.
-pub const DEFAULT_NODE: &str = "127.0.0.1:7000";
+pub const DEFAULT_NODE: &str = "127.0.0.1:7400";
 const DEFAULT_URL_PORT: u16 = 6379;
 
 pub fn default_node() -> Endpoint {
@@ -313,6 +313,14 @@ mod tests {
             let error = parse(line, Some("redis://:hunter2@")).expect_err(line).to_string();
             assert!(!error.contains("hunter2"), "{error}");
         }
+    }
+
+    #[test]
+    fn demo_starts_at_the_default_node_and_avoids_airplay_ports() {
+        let command = parse("demo", None).expect("no argument is required").command;
+        let Command::Demo(demo) = command else { panic!("expected the demo command") };
+        assert_eq!(format!("127.0.0.1:{}", demo.port), DEFAULT_NODE);
+        assert!(demo.port > 7100, "AirPlay on macOS uses ports 5000, 7000 and 7100");
     }
 
     #[test]

@@ -45,8 +45,7 @@ pub async fn run(args: &Demo, connector: &Connector) -> CliResult {
     let program = node_binary(args.node_binary.as_deref())?;
     let addresses = free_addresses(args)?;
     let mut processes = Vec::new();
-    let nodes_per_process = if args.hosts { host_layout(args).1 } else { 1 };
-    for (number, nodes) in (1..).zip(addresses.chunks(nodes_per_process.into())) {
+    for (number, nodes) in (1..).zip(addresses.chunks(nodes_per_process(args))) {
         let name = if args.hosts { format!("host-{number}") } else { nodes[0].port.to_string() };
         processes.push(Process::new(
             &program,
@@ -106,15 +105,26 @@ fn print_instructions(args: &Demo, addresses: &[Address], formed: Formed) {
         "{} shards of {} nodes are running on ports {}-{}{hosts}{existing_note}",
         args.shards, args.nodes_per_shard, first.port, last.port
     ));
-    let Ports { admin, standalone } = other_ports(first, args);
-    let host = &first.host;
+    let node = printed_node(addresses, args);
+    let Ports { admin, standalone } = other_ports(node, args);
+    let host = &node.host;
     print_line(format_args!("  any Redis client: redis://{host}:{standalone}/{COLOCATED_DB}"));
-    print_line(format_args!("  cluster clients: redis-cli -c -p {}", first.port));
+    print_line(format_args!("  cluster clients: redis-cli -c -h {host} -p {}", node.port));
     print_line(format_args!("  dashboard: http://{host}:{admin}/"));
     // Use the invoked path, so that the line can be copied.
     let tool = std::env::args().next().unwrap_or_else(|| "cluster-cli".into());
-    print_line(format_args!("  {tool} status {first}"));
+    print_line(format_args!("  {tool} status {node}"));
     print_line("Press Ctrl-C to stop.");
+}
+
+/// Returns the first node of the last process. Leaders are assigned from the first process on, so
+/// this node keeps serving when a user kills the leader of the first shard.
+fn printed_node<'a>(addresses: &'a [Address], args: &Demo) -> &'a Address {
+    &addresses[addresses.len() - nodes_per_process(args)]
+}
+
+fn nodes_per_process(args: &Demo) -> usize {
+    if args.hosts { args.shards.into() } else { 1 }
 }
 
 /// Returns the other ports of the process whose first node is `first`.
@@ -198,4 +208,22 @@ fn free_addresses(args: &Demo) -> CliResult<Vec<Address>> {
         addresses.extend(ports.clone().map(|port| Address::new(&host, port)));
     }
     Ok(addresses)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, Command, FromArgMatches as _};
+
+    use super::*;
+
+    #[test]
+    fn printed_urls_belong_to_the_last_process() {
+        let addresses: Vec<_> = (0..9).map(|port| Address::new("127.0.0.1", port)).collect();
+        for (line, index) in [("demo", 8), ("demo --hosts", 6)] {
+            let matches =
+                Demo::augment_args(Command::new("demo")).get_matches_from(line.split(' '));
+            let args = Demo::from_arg_matches(&matches).expect(line);
+            assert_eq!(printed_node(&addresses, &args), &addresses[index], "{line}");
+        }
+    }
 }
