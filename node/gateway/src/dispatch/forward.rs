@@ -66,6 +66,9 @@ impl Runner<'_> {
         if parsed.end - parsed.start > Client::UNIT_BYTES_MAX {
             return Some(self.reject(entry, &node_error::TOO_LARGE_TO_FORWARD, output));
         }
+        if is_pipelined && !self.has_joined_batch {
+            client.borrow_mut().reserve(input.len() - parsed.start);
+        }
         self.collect(client, entry, kind, |out| match parsed.encoded(input) {
             Some((bytes, _)) => out.extend_from_slice(bytes),
             None => encode_command(out, args.from(0)),

@@ -129,7 +129,7 @@ fn dispatch_commands(
         let parse_stop = chunk.parse(
             state,
             &limits,
-            (&gateway.registry, &hasher, is_proxy),
+            (&gateway.registry, &hasher, session),
             (input, offset),
             commands_max,
         );

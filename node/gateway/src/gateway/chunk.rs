@@ -6,7 +6,7 @@ use quoris_resp::{Limits, Parsed, ProtocolError, Span};
 use quoris_shard_api::{Reads, Request};
 
 use crate::registry::{Registry, RenamedCommands, ResolvedName};
-use crate::session::Input;
+use crate::session::{Input, Session};
 
 /// A parsed command that has not run yet.
 #[derive(Default)]
@@ -95,19 +95,21 @@ impl Chunk {
     }
 
     /// Parses up to `limit` commands, starting at `offset`, and computes the slot and hash of each
-    /// one's first key. With `is_forwarded` they come from a
-    /// gateway, which has restored their names and may have added internal commands.
+    /// one's first key. The commands of a proxy come from a gateway, which has restored their names
+    /// and may have added internal commands.
     #[inline(never)]
     pub(crate) fn parse(
         &mut self,
         state: &mut Input,
         limits: &Limits,
-        (registry, hasher, is_forwarded): (&Registry, &KeyHasher, bool),
+        (registry, hasher, session): (&Registry, &KeyHasher, &Session),
         (bytes, offset): (&[u8], usize),
         limit: usize,
     ) -> ParseStop {
         (self.len, self.has_reads) = (0, false);
         self.end = offset;
+        let (is_forwarded, forwards_writes) =
+            (session.proxy().is_some(), session.standalone().is_some());
         while self.len < limit {
             let command = &mut self.commands[self.len];
             let is_partial = state.parser.is_inside_request();
@@ -145,6 +147,9 @@ impl Chunk {
                 entry => entry.filter(|_| exists),
             };
             command.prepared = entry.and_then(|entry| {
+                if forwards_writes && entry.command.is_write() {
+                    return None;
+                }
                 let index = entry.keys.first()?;
                 let key = PreparedKey::new(hasher, index, args.try_get(index)?);
                 self.has_reads |= !entry.command.is_write();

@@ -145,6 +145,11 @@ impl Client {
         self.pipeline.keeps_watches = self.watch.is_some();
     }
 
+    /// Prepares for a pipeline of about `bytes`.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.buffer.reserve_exact(bytes.min(SPARE_BYTES_MAX));
+    }
+
     /// Adds a unit in database `db`, and returns the commands that `encode` has appended for it.
     #[inline]
     pub fn push(&mut self, kind: UnitKind, db: u16, encode: impl FnOnce(&mut Vec<u8>)) -> &[u8] {

@@ -265,7 +265,12 @@ impl<C: Client, S> Batch<C, S> {
             None => self.switch_request(None),
             Some(request) => {
                 self.switch_request(Some(request.marker));
-                if self.client_ranges.last().is_some_and(|range| range.client.id() == client.id()) {
+                if !self.pipelined_reads.is_empty()
+                    && self
+                        .client_ranges
+                        .last()
+                        .is_some_and(|range| range.client.id() == client.id())
+                {
                     let previous = self.client_ranges.iter().nth_back(1);
                     self.log_reads(previous.map_or(0, |range| range.end as usize));
                 }
