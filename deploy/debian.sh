@@ -27,7 +27,6 @@ architecture=$(dpkg --print-architecture)
 
 install -D -m 755 -s -t "$root/usr/bin" "$bin_dir/quoris-node" "$cli"
 install -D -m 640 deploy/quoris.conf "$root/etc/quoris/quoris.conf"
-sed -i 's/^#standalone-port 0$/standalone-port 6479/' "$root/etc/quoris/quoris.conf"
 install -D -m 600 deploy/backup.env "$root/etc/quoris/backup.env"
 install -D -m 644 LICENSE "$root/usr/share/doc/quoris/copyright"
 install -D -m 644 CHANGELOG.md "$root/usr/share/doc/quoris/changelog"

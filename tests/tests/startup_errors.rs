@@ -27,6 +27,20 @@ fn path_text(path: &Path) -> &str {
     path.to_str().expect("the path is UTF-8")
 }
 
+#[test]
+fn startup_log_names_the_version_directory_and_ports() {
+    let node = Node::start_gateway(&["--loglevel=notice"]);
+    for field in [
+        format!("version={:?}", env!("CARGO_PKG_VERSION")),
+        format!("dir={}", node.data_dir().display()),
+        format!("client_port={}", node.address().port()),
+        format!("standalone_port={}", node.standalone_address().port()),
+        format!("bus_port={}", node.bus_port()),
+    ] {
+        node.wait_for_log(&field);
+    }
+}
+
 /// Returns the node's only log segment.
 fn only_segment(node: &Node) -> PathBuf {
     let mut names = fs::read_dir(node.data_dir().join("aof")).expect("the log directory exists");

@@ -38,6 +38,38 @@ pub struct Flag {
     pub(super) origin: Origin,
 }
 
+impl Flag {
+    /// Parses an argument without its dashes: `name`, `name value ...` or `name=value`.
+    fn parse(line: &str) -> Result<Flag, ConfigError> {
+        if let Some((name, value)) = split_assignment(line) {
+            return Flag::with_value(name.into(), value, Origin::Flags);
+        }
+        let Some(words) = split_args(line) else { return fail(Origin::Flags, "unbalanced quotes") };
+        let mut words = words.into_iter();
+        let name = words.next().unwrap_or_default();
+        Ok(Flag { name, args: words.collect(), origin: Origin::Flags })
+    }
+
+    /// Uses `value` verbatim unless the directive takes several arguments, in which case it is
+    /// split like a line of the file.
+    fn with_value(name: String, value: &str, origin: Origin) -> Result<Flag, ConfigError> {
+        let is_multi_arg =
+            table::lookup(&name).is_none_or(|directive| directive.kind.is_multi_arg());
+        let args = if is_multi_arg && !value.is_empty() {
+            split_args(value)
+        } else {
+            Some(vec![value.to_owned()])
+        };
+        let Some(args) = args else { return fail(origin, "unbalanced quotes") };
+        Ok(Flag { name, args, origin })
+    }
+}
+
+/// Splits `name=value`. In `name a=b`, the equals sign belongs to the value.
+pub(super) fn split_assignment(line: &str) -> Option<(&str, &str)> {
+    line.split_once('=').filter(|(name, _)| !name.contains(char::is_whitespace))
+}
+
 impl Config {
     /// Loads `file`, if given, and then applies `flags`.
     ///
@@ -79,7 +111,8 @@ impl Config {
 ///
 /// The rules are those of redis-server. An argument that starts with `--` begins a new flag unless
 /// the previous flag has no value yet, so a password may start with `--`. Only `--save` needs no
-/// value. A flag may contain its values, like a line of the file: `"--maxmemory 1gb"`.
+/// value. A flag may contain its values, like a line of the file: `"--maxmemory 1gb"`. Unlike in
+/// redis-server, `--maxmemory=1gb` is also accepted.
 ///
 /// # Errors
 /// Fails if the first argument is not a flag, or if a flag has unbalanced quotes.
@@ -89,12 +122,7 @@ pub fn parse_flags<'a>(arguments: impl Iterator<Item = &'a str>) -> Result<Vec<F
     for argument in arguments {
         match argument.strip_prefix("--") {
             Some(line) if !line.is_empty() && flags.last().is_none_or(is_complete) => {
-                let Some(words) = split_args(line) else {
-                    return fail(Origin::Flags, "unbalanced quotes");
-                };
-                let mut words = words.into_iter();
-                let name = words.next().unwrap_or_default();
-                flags.push(Flag { name, args: words.collect(), origin: Origin::Flags });
+                flags.push(Flag::parse(line)?);
             }
             _ => {
                 let Some(flag) = flags.last_mut() else {
@@ -114,9 +142,6 @@ pub fn parse_flags<'a>(arguments: impl Iterator<Item = &'a str>) -> Result<Vec<F
 /// Converts `QUORIS_CONF_*` environment variables to flags. For example,
 /// `QUORIS_CONF_MAXMEMORY_POLICY` sets `maxmemory-policy`.
 ///
-/// The value is used verbatim unless the directive takes several arguments, in which case it is
-/// split like a line of the file.
-///
 /// # Errors
 /// Fails if a multi-argument value has unbalanced quotes.
 pub fn flags_from_env(variables: &[(String, String)]) -> Result<Vec<Flag>, ConfigError> {
@@ -124,16 +149,7 @@ pub fn flags_from_env(variables: &[(String, String)]) -> Result<Vec<Flag>, Confi
     for (variable, value) in variables {
         let Some(name) = variable.strip_prefix(VARIABLE_PREFIX) else { continue };
         let name = name.to_ascii_lowercase().replace('_', "-");
-        let origin = Origin::Environment(variable.clone());
-        let is_multi_arg =
-            table::lookup(&name).is_none_or(|directive| directive.kind.is_multi_arg());
-        let args = if is_multi_arg && !value.is_empty() {
-            split_args(value)
-        } else {
-            Some(vec![value.clone()])
-        };
-        let Some(args) = args else { return fail(origin, "unbalanced quotes") };
-        flags.push(Flag { name, args, origin });
+        flags.push(Flag::with_value(name, value, Origin::Environment(variable.clone()))?);
     }
     Ok(flags)
 }

@@ -15,7 +15,7 @@ A node reads its configuration file (usually `quoris.conf`), then environment va
 command-line flags. Later sources override earlier ones. The environment variable for a directive is
 `QUORIS_CONF_` followed by its name in uppercase, with underscores instead of hyphens:
 
-    QUORIS_CONF_MAXMEMORY_POLICY=allkeys-lru quoris-node quoris.conf --port 7000 --dir /var/lib/quoris
+    QUORIS_CONF_MAXMEMORY_POLICY=allkeys-lru quoris-node quoris.conf --port 7400 --dir=/var/lib/quoris
 
 The file uses the `redis.conf` format: one directive per line, followed by its arguments. Quote
 arguments that contain spaces. Lines that start with `#` are comments. `include other.conf` reads
@@ -39,7 +39,34 @@ const SAMPLE_INTRODUCTION: &str = "\
 # Quoris node configuration. Directives that also exist in Redis have the same names and meanings.
 #
 # Every directive that has an effect is listed with its default value, commented out. Uncomment a line
-# to change it. Command-line flags override this file. CONFIG REWRITE appends to it.
+# to change it. Only standalone-port is set. Command-line flags override this file. CONFIG REWRITE
+# appends to it.
+";
+
+/// The `-h` text, with which `--help` also starts.
+pub const USAGE: &str = "\
+usage: quoris-node [quoris.conf] [--directive value ...]
+
+Any directive can be passed as --name value or --name=value. Flags override the
+configuration file.
+
+  --port PORT              Port for cluster clients [default: 6379]
+  --standalone-port PORT   Port for any Redis client [default: off]
+  --admin-port PORT        Port for the dashboard and metrics [default: off]
+  --bind ADDRESS ...       Addresses to listen on [default: all]
+  --dir PATH               Data directory [default: the working directory]
+  --nodes N                Number of nodes in this process [default: 1]
+  --requirepass-file PATH  File with the password that clients must send
+  --help                   List all directives
+  --version                Print the version
+
+Examples:
+  # A single node
+  quoris-node --standalone-port 6479 --admin-port 9121 --dir data
+
+  # One of three machines, before `cluster-cli create`
+  quoris-node --bind 10.0.0.1 --standalone-port 6479 --dir /var/lib/quoris \\
+      --cluster-require-join yes --requirepass-file /etc/quoris/password
 ";
 
 /// Column at which comments in the sample file wrap.
@@ -66,7 +93,8 @@ pub fn markdown() -> String {
     page
 }
 
-/// Returns a sample file that lists every effective directive, commented out.
+/// Returns a sample file that lists every effective directive, commented out, and enables the
+/// standalone port.
 pub fn sample() -> String {
     let mut text = String::from(SAMPLE_INTRODUCTION);
     for group in GROUPS {
@@ -83,6 +111,9 @@ pub fn sample() -> String {
             );
             let value = format_for_file(directive, &directive.default_value());
             let _ = writeln!(text, "#{} {value}", directive.name);
+            if directive.name == "standalone-port" {
+                text.push_str("standalone-port 6479\n");
+            }
         }
     }
     text
@@ -116,11 +147,7 @@ pub fn table_cells(directive: &Directive) -> [String; 5] {
 
 /// Returns the `--help` text.
 pub fn help() -> String {
-    let mut text = String::from(
-        "usage: quoris-node [quoris.conf] [--directive value ...]\n       \
-         quoris-node --version | --help\n\n\
-         Any directive can be passed as a flag. Flags override the configuration file.\n",
-    );
+    let mut text = String::from(USAGE);
     for group in GROUPS {
         let applies = |directive: &&Directive| directive.effect == Effect::Applies;
         let mut directives = group.directives.iter().filter(applies).peekable();
@@ -226,6 +253,7 @@ mod tests {
     fn sample_file_is_up_to_date_and_lists_defaults() {
         let sample = super::sample();
         check_golden_file("deploy/quoris.conf", &sample);
+        assert!(sample.contains("\nstandalone-port 6479\n"));
         let settings = sample.lines().filter_map(|line| line.strip_prefix('#'));
         let settings: Vec<_> =
             settings.filter(|line| !line.is_empty() && !line.starts_with([' ', '#'])).collect();

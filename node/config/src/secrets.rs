@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use super::load::split_assignment;
 use super::table::{self, index_of};
 
 /// The longest argument that a server accepts before authentication.
@@ -46,9 +47,11 @@ pub fn find_secret_arguments(arguments: &[String]) -> Vec<&str> {
     for argument in arguments {
         let mut value = argument.as_str();
         if !is_secret_next && let Some(line) = argument.strip_prefix("--") {
-            (flag, value) = line.split_once([' ', '\t']).unwrap_or((line, ""));
+            let assignment = split_assignment(line);
+            (flag, value) =
+                assignment.or_else(|| line.split_once([' ', '\t'])).unwrap_or((line, ""));
             is_secret_next = table::lookup(flag).is_some_and(|directive| directive.sensitive);
-            if value.trim().is_empty() {
+            if assignment.is_none() && value.trim().is_empty() {
                 continue;
             }
         }

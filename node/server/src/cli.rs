@@ -29,7 +29,10 @@ pub fn parse(
     variables: &[(String, String)],
 ) -> Result<Invocation, ConfigError> {
     let has_flag = |names: &[&str]| arguments.iter().any(|argument| names.contains(&&**argument));
-    if has_flag(&["--help", "-h"]) {
+    if has_flag(&["-h"]) {
+        return Ok(Invocation::Print(reference::USAGE.into()));
+    }
+    if has_flag(&["--help"]) {
         return Ok(Invocation::Print(reference::help()));
     }
     if has_flag(&["--version", "-v"]) {
@@ -89,6 +92,31 @@ mod tests {
             parse(&[], &variables).expect_err("a directive is misspelled").to_string(),
             "QUORIS_CONF_MAXMEMMORY: unknown directive 'maxmemmory', did you mean 'maxmemory'?"
         );
+    }
+
+    #[test]
+    fn short_help_fits_on_a_screen() {
+        let result = parse(&["-h".into()], &[]);
+        let Ok(Invocation::Print(text)) = result else { panic!("{result:?}") };
+        assert!(text.lines().count() < 24 && text.lines().all(|line| line.len() <= 80), "{text}");
+    }
+
+    #[test]
+    fn values_may_follow_an_equals_sign() {
+        let arguments = [
+            "--port=3",
+            "--bind=10.0.0.1 ::1",
+            "--requirepass=",
+            "--requirepass=it's a=b",
+            "--masterauth c=d",
+        ]
+        .map(String::from);
+        let result = parse(&arguments, &[]);
+        let Ok(Invocation::Run(config)) = result else { panic!("{result:?}") };
+        assert_eq!((config.port(), config.requirepass()), (3, Some("it's a=b")));
+        assert_eq!(config.bind(), ["10.0.0.1", "::1"]);
+        let secrets = quoris_config::secrets::find_secret_arguments(&arguments);
+        assert_eq!(secrets, ["", "it's a=b", "c=d"]);
     }
 
     #[test]

@@ -23,7 +23,7 @@ use anyhow::Context as _;
 use futures::FutureExt as _;
 use quoris_admin::{NodeRegistry, telemetry};
 use quoris_bus::Multiplexer;
-use quoris_commands::settings::bind_addresses;
+use quoris_commands::settings::{bind_addresses, cluster_bus_port};
 use quoris_config::Config;
 use quoris_env::event_log::EventLogWriter;
 use quoris_env::{
@@ -207,7 +207,7 @@ fn run_node<P: Future<Output = ()> + 'static, S: Future<Output = ()> + 'static>(
             let server = Rc::clone(node.server());
             server.gateway.instruments.set_process(Rc::clone(&process));
             server.init_tracing();
-            tracing::info!(id = server.identity.node_id, addresses = ?node.addresses(), "ready");
+            log_ready(&node, &config);
             let port = server.gateway.ports.get().main();
             let registration = registry.register(port, &server);
             let admin_task =
@@ -242,6 +242,26 @@ fn run_node<P: Future<Output = ()> + 'static, S: Future<Output = ()> + 'static>(
             config.clone_from(&server.gateway.config.borrow());
         }
     })
+}
+
+fn log_ready(node: &Node, config: &Config) {
+    let server = node.server();
+    let ports = server.gateway.ports.get();
+    let enabled = |port: u16| (port != 0).then_some(port);
+    tracing::info!(
+        id = server.identity.node_id,
+        version = env!("CARGO_PKG_VERSION"),
+        dir = %config.dir().display(),
+        client_port = enabled(ports.plain),
+        tls_port = enabled(ports.tls),
+        standalone_port = enabled(ports.standalone),
+        standalone_tls_port = enabled(ports.standalone_tls),
+        sentinel_port = enabled(ports.sentinel),
+        sentinel_tls_port = enabled(ports.sentinel_tls),
+        bus_port = cluster_bus_port(config, ports),
+        addresses = ?node.addresses(),
+        "ready"
+    );
 }
 
 /// Does not wait for a log replay that needs a quorum, because hosts may be started one at a time.
