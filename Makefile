@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help verify fix test test-all test-clients test-deploy tools dashboard docs run bench instructions sim mutants coverage oracle differential operator sanitize fuzz soak
+.PHONY: help verify fix test test-all test-clients test-deploy dist test-dist tools dashboard docs run bench instructions sim mutants coverage oracle differential operator sanitize fuzz soak
 
 CARGO ?= cargo
 PORT ?= 7400
@@ -19,6 +19,7 @@ TARGET ?=
 SECONDS ?= 60
 MINUTES ?= 60
 ARGS ?=
+ARTIFACTS ?=
 BUILD ?= release
 
 # The reference servers and the test runner, from `make tools`.
@@ -70,6 +71,12 @@ test-deploy: tools dashboard ## Test the container image, the Compose files and 
 	done
 
 test-all: dashboard test test-clients test-deploy ## Run all tests
+
+dist: ## Build the release artifacts in target/dist; ARTIFACTS='archive deb chart image' selects some
+	deploy/dist.sh $(ARTIFACTS)
+
+test-dist: ## Test the archive from `make dist` as an unprivileged user in a minimal root file system
+	deploy/test-archive.sh
 
 soak: tools dashboard ## Run fresh seeds and fuzzing for MINUTES=60, and the mutants, sanitizers and upgrade test
 	.ci/soak $(MINUTES)

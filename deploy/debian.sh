@@ -1,74 +1,42 @@
 #!/usr/bin/env bash
-# Builds a Debian package with quoris-node, cluster-cli, man pages, shell completions, the systemd units
-# and their configuration in /etc/quoris.
+# A step of deploy/dist.sh: builds the Debian package from the output of deploy/stage.sh.
 #
-#   deploy/debian.sh [PROFILE]     cargo profile (default: release)
-#   apt install ./target/quoris_VERSION_ARCHITECTURE.deb
-#
-# Set QUORIS_BIN_DIR to use prebuilt binaries.
+#   deploy/debian.sh STAGE VERSION OUTPUT_DIR
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-profile=${1:-release}
-bin_dir=${QUORIS_BIN_DIR:-}
-if [ -z "$bin_dir" ]; then
-    .ci/dashboard
-    cargo build --profile "$profile" --locked -p quoris-server -p quoris-cluster-cli
-    bin_dir=target/$([ "$profile" = dev ] && echo debug || echo "$profile")
-fi
-
+stage=${1:?to build the package, run make dist ARTIFACTS=deb} version=$2 output_dir=$3
+architecture=$(dpkg --print-architecture)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/root
-cli=$bin_dir/cluster-cli
-# The output starts with "quoris-node 0.1.0".
-version=$("$bin_dir/quoris-node" --version | cut -d ' ' -f 2)
-architecture=$(dpkg --print-architecture)
+doc=$root/usr/share/doc/quoris
 
-install -D -m 755 -s -t "$root/usr/bin" "$bin_dir/quoris-node" "$cli"
-install -D -m 640 deploy/quoris.conf "$root/etc/quoris/quoris.conf"
-install -D -m 600 deploy/backup.env "$root/etc/quoris/backup.env"
-install -D -m 644 LICENSE "$root/usr/share/doc/quoris/copyright"
-install -D -m 644 CHANGELOG.md "$root/usr/share/doc/quoris/changelog"
-for page in docs/*.md docs/{getting-started,concepts,operations,reference}/*.md; do
-    install -D -m 644 "$page" "$root/usr/share/doc/quoris/${page#docs/}"
-done
-# Drop each unit's header comment, which describes manual installation.
-mkdir -p "$root/lib/systemd/system"
-for unit in quoris.service quoris-backup.service quoris-backup.timer; do
-    sed -e '1,/^$/d' -e 's|/usr/local/bin|/usr/bin|' "deploy/$unit" >"$root/lib/systemd/system/$unit"
-done
-
-man=$root/usr/share/man
-mkdir -p "$man/man1" "$man/man8"
-"$cli" man "$man/man1" >/dev/null
-{
-    echo ".TH quoris-node 8 \"\" \"quoris $version\""
-    printf '.SH NAME\nquoris-node \\- a node of a Redis-compatible cluster\n.SH DESCRIPTION\n.nf\n'
-    "$bin_dir/quoris-node" --help | sed -e 's/\\/\\e/g' -e "s/^[.']/\\\\\&&/" -e 's/-/\\-/g'
-    printf '.fi\n.SH SEE ALSO\ncluster-cli(1), /etc/quoris/quoris.conf\n'
-} >"$man/man8/quoris-node.8"
-gzip -9n "$man"/man?/* "$root/usr/share/doc/quoris/changelog"
-
-completions() {
-    mkdir -p "$root/usr/share/$(dirname "$2")"
-    "$cli" completions "$1" >"$root/usr/share/$2"
-}
-completions bash bash-completion/completions/cluster-cli
-completions zsh zsh/vendor-completions/_cluster-cli
-completions fish fish/vendor_completions.d/cluster-cli.fish
+mkdir -p "$root/usr"
+cp -a "$stage"/{bin,share} "$root/usr"
+cp -a "$stage"/{etc,lib} "$root"
+sed -i 's|/usr/local/bin|/usr/bin|' "$root"/lib/systemd/system/*
+mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
+mv "$doc"/{LICENSE,copyright}
+mv "$doc"/{CHANGELOG.md,changelog}
+gzip -9n "$root"/usr/share/man/man?/* "$doc/changelog"
 
 # dpkg-shlibdeps looks for a source package's control file.
 mkdir -p "$work/debian" "$root/DEBIAN"
 printf 'Source: quoris\n\nPackage: quoris\nArchitecture: any\n' >"$work/debian/control"
 depends=$(cd "$work" && dpkg-shlibdeps -O root/usr/bin/* 2>/dev/null | sed 's/^shlibs:Depends=//')
 
+# With a tilde, a release candidate sorts before its release.
+debian_version=${version/-/\~}
+# Unlike du, this does not depend on the file system.
+size_kib=$(($(find "$root" -type f -exec cat {} + | wc -c) / 1024))
+
 cat >"$root/DEBIAN/control" <<END
 Package: quoris
-Version: $version
+Version: $debian_version
 Architecture: $architecture
 Maintainer: The Quoris maintainers <maintainers@localhost>
-Installed-Size: $(du -sk "$root" | cut -f 1)
+Installed-Size: $size_kib
 Depends: $depends, passwd
 Recommends: ca-certificates
 Section: database
@@ -82,7 +50,4 @@ END
 printf '%s\n' /etc/quoris/quoris.conf /etc/quoris/backup.env >"$root/DEBIAN/conffiles"
 install -m 755 -t "$root/DEBIAN" deploy/debian/*
 
-package=target/quoris_${version}_$architecture.deb
-mkdir -p target
-dpkg-deb --root-owner-group --build "$root" "$package" >/dev/null
-echo "$package: $(du -h "$package" | cut -f 1)"
+dpkg-deb --root-owner-group --build "$root" "$output_dir/quoris_${version}_$architecture.deb" >/dev/null

@@ -1,0 +1,66 @@
+#!/usr/bin/env python3
+"""Prints the third-party notices of quoris-node and cluster-cli.
+
+cargo-deny lists the crates and their licenses, and Vite reports the npm packages that it bundles.
+A crate's license files are collected from all of its directories, which covers the C code of
+jemalloc and ring. Build dependencies are included, because lua-src supplies code to the server.
+"""
+
+import collections
+import json
+import pathlib
+import re
+import subprocess
+
+ROOT = pathlib.Path(__file__).resolve().parent.parent
+LICENSE_FILE = re.compile(r"licen[sc]e|copying|copyright|notice", re.I)
+VITE_LICENSES = """
+import { build } from 'vite'
+const fileName = 'licenses.json'
+const { output } = await build({ logLevel: 'error', build: { write: false, license: { fileName } } })
+console.log(output.find((file) => file.fileName === fileName).source)
+"""
+
+
+def run_json(*command, cwd=ROOT):
+    return json.loads(subprocess.check_output(command, cwd=cwd))
+
+
+def crate_notices():
+    """Yields (component, license text) pairs."""
+    listed = {}
+    for program in ("node/server", "cluster-cli"):
+        listed |= run_json(
+            "target/tools/bin/cargo-deny", "--locked", "--exclude-dev", "--manifest-path", f"{program}/Cargo.toml",
+            "list", "--config", "deny.toml", "--format", "json", "--layout", "crate",
+        )
+    packages = run_json("cargo", "metadata", "--locked", "--format-version", "1")["packages"]
+    packages = {"{name} {version} {source}".format_map(package): package for package in packages}
+    for crate in sorted(crate for crate in listed if " path+" not in crate):
+        package = packages[crate]
+        component = "{name} {version} ({license})".format_map(package)
+        directory = pathlib.Path(package["manifest_path"]).parent
+        files = sorted(path for path in directory.rglob("*") if LICENSE_FILE.match(path.name) and path.is_file())
+        for path in files:
+            yield f"{component}: {path.relative_to(directory)}", path.read_text()
+        if not files:
+            origin = ", ".join(filter(None, [*package["authors"], package["repository"]]))
+            yield f"{component}: {origin}", "These crates contain no license file. The named standard licenses apply."
+        if package["name"] == "lua-src":
+            # Lua's license is the last comment of its header.
+            [header] = directory.glob("lua-5.1.*/lua.h")
+            yield f"{header.parent.name} (MIT)", re.search(r"^\* Copyright.*?(?=^\*\*)", header.read_text(), re.M | re.S)[0]
+
+
+def dashboard_notices():
+    for package in run_json("node", "--input-type=module", "--eval", VITE_LICENSES, cwd=ROOT / "node/dashboard"):
+        yield "npm package {name} {version} ({identifier})".format_map(package), package["text"]
+
+
+components_by_text = collections.defaultdict(list)
+for component, text in [*crate_notices(), *dashboard_notices()]:
+    components_by_text[text.strip("\n")].append(component)
+print("Quoris includes or is built with the following software. Each license text follows its components.")
+print("For the Rust standard library, see THIRD-PARTY-RUST-STD.html.")
+for text, components in components_by_text.items():
+    print("", "=" * 80, *components, "-" * 80, text, sep="\n")
