@@ -93,7 +93,7 @@ impl Gateway {
         move |change| {
             let Some(gateway) = gateway.upgrade() else { return };
             match change {
-                RoutingChange::Topology => gateway.set_routes(gateway.cluster.clone()),
+                RoutingChange::Topology => gateway.set_routes(gateway.routing.routes()),
                 RoutingChange::Leaders => gateway.on_leader_change(),
             }
         }

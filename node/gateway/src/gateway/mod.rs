@@ -499,7 +499,7 @@ impl Gateway {
         }
     }
 
-    /// Installs new routes after a topology change and retries parked requests.
+    /// Installs routes, or the same ones again after a topology change, and retries parked requests.
     pub fn set_routes(&self, routes: Rc<dyn Routes>) {
         self.routing.set_routes(routes);
         self.pubsub.hub.unsubscribe_migrated(&*self.routing.routes());
