@@ -101,7 +101,7 @@ run: dashboard ## Run a local cluster of three shards with three nodes each on p
 	$(CARGO) build --profile demo --locked -p quoris-server -p quoris-cluster-cli
 	exec target/demo/cluster-cli demo --port $(PORT)
 
-ORACLE = $(CARGO) test --profile sim --locked -p quoris-engine --test integration -- oracle::$(FAMILY)
+ORACLE = $(CARGO) test --workspace --locked --test integration -- oracle::$(FAMILY)
 oracle: tools ## Test the engine against real servers with random commands; SEEDS=200 FROM=7 FAMILY=sets SERVER=Redis8
 	@$(ORACLE) --list | grep ': test$$' >/dev/null || { echo "FAMILY=$(FAMILY) selects no test" >&2; exit 2; }
 	SEEDS=$(SEEDS) FROM=$(FROM) SERVER=$(SERVER) $(ORACLE)
