@@ -92,7 +92,7 @@ pub fn secret_url(argument: &str) -> Option<&str> {
     Some(&argument[start..]).filter(|url| url.contains(['@', '?']))
 }
 
-/// What a command does with the nodes that it connects to first.
+/// The purpose of the nodes to which a command connects first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeRole {
     /// Finds the cluster.

@@ -163,9 +163,9 @@ fn check_all_methods(shards: usize) {
             assert_eq!(method(node, node.address()), Ok(keys_of_shard), "{name}");
         }
         assert_eq!(copy_key_by_key(node.standalone_address()), KEYS);
-        assert_eq!([export(node.address()), backup(node.address())], [Ok(KEYS), Ok(KEYS)]);
-        assert_refused("export", &export(node.standalone_address()), "standalone port");
-        assert_refused("backup", &backup(node.standalone_address()), "cluster");
+        for address in [node.address(), node.standalone_address()] {
+            assert_eq!([export(address), backup(address)], [Ok(KEYS), Ok(KEYS)]);
+        }
     }
     for index in members[..2].iter().rev() {
         check_standalone("SHUTDOWN SAVE", shutdown_save(&mut cluster.nodes[*index]));
