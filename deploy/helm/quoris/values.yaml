@@ -132,7 +132,8 @@ service:
   # The Service that cluster clients first connect to. Redirects then point at individual pods.
   type: ClusterIP
   annotations: {}
-  # The Service for all other clients, named RELEASE-standalone. It also works from outside Kubernetes.
+  # The Service for all other clients, named RELEASE-standalone. It also works from outside Kubernetes,
+  # if `networkPolicy.clients` admits those connections.
   standalone:
     type: ClusterIP
     annotations: {}
