@@ -112,6 +112,8 @@ expect_rejected "data is already in use" --set 'extraVolumes[0].name=data'
 expect_rejected "no volume named acl" --set 'extraVolumeMounts[0].name=acl,extraVolumeMounts[0].mountPath=/acl'
 expect_rejected "requires tls.existingSecret" --set tls.authClients=true
 expect_rejected "config cannot set tls-port" --set 'config=tls-port 6380'
+expect_rejected "config cannot set aclfile" --set 'config=aclfile /acl/users,monitoring.enabled=true'
+expect_rendered 'config=aclfile /acl/users' 'aclfile /acl/users'
 expect_rendered 'nodes=1,memory=128' 'memory: 320Mi'
 expect_rendered 'nodes=1,memory=128,config=persistence none' 'memory: 576Mi'
 s3_backup=backup.enabled=true,backup.url=s3://bucket/prefix,backup.existingSecret=s3,archive.existingClaim=archive

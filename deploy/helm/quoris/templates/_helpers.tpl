@@ -28,6 +28,11 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{ .Values.auth.existingSecret | default (include "quoris.name" .) }}
 {{- end -}}
 
+{{- /* Not empty if the chart defines the ACL user `metrics`. */ -}}
+{{- define "quoris.hasMetricsUser" -}}
+{{ if or .Values.monitoring.enabled (not .Values.auth.existingSecret) }}true{{ end }}
+{{- end -}}
+
 {{- /* Tells cluster-cli where the password is mounted. */ -}}
 {{- define "quoris.password" -}}
 - name: QUORIS_PASSWORD_FILE

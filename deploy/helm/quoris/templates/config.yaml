@@ -4,6 +4,10 @@
 {{- with regexFind `(?im)^\s*(nodes|(standalone-|sentinel-|cluster-|admin-)?(tls-)?port|admin-tls|tls-auth-clients)\s` .Values.config }}
 {{- fail (printf "config cannot set %s, which the chart manages: see the values nodes, tls and sentinel" (trim .)) }}
 {{- end }}
+{{- if and (include "quoris.hasMetricsUser" .) (regexMatch `(?im)^\s*aclfile\s` .Values.config) }}
+{{- fail `config cannot set aclfile while the chart defines the user metrics. Use user lines instead,
+or set auth.existingSecret and monitoring.enabled=false` }}
+{{- end }}
 {{- if and .Values.archive.existingClaim (include "quoris.inMemory" .) }}
 {{- fail "archive.existingClaim cannot be combined with persistence none, which writes no log" }}
 {{- end -}}

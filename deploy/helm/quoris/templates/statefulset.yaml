@@ -77,7 +77,7 @@ spec:
             {{- end }}
           env:
             {{- include "quoris.password" . | nindent 12 }}
-            {{- if or .Values.monitoring.enabled (not .Values.auth.existingSecret) }}
+            {{- if include "quoris.hasMetricsUser" . }}
             # A user for Prometheus that can read metrics and nothing else.
             - name: METRICS_PASSWORD
               valueFrom:
