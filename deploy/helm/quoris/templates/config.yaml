@@ -39,7 +39,7 @@ data:
     bind * -::*
     admin-port 9121
     dir /data
-    maxmemory {{ .Values.memory }}mb
+    maxmemory {{ int .Values.memory }}mb
     {{- if gt (mul (include "quoris.pods" .) .Values.nodes) 1 }}
     cluster-require-join yes
     {{- end }}
