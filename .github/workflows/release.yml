@@ -28,6 +28,9 @@ jobs:
       image: rust:1.95-bookworm
       # The archive test creates namespaces.
       options: --privileged --init
+    env:
+      # The job uses the runner's daemon. Debian's client defaults to API 1.41, which Docker 29.0 dropped.
+      DOCKER_API_VERSION: "1.44"
     steps:
       - uses: actions/checkout@v4
         with:
