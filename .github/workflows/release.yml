@@ -48,6 +48,10 @@ jobs:
           apt-get update
           apt-get install --yes --no-install-recommends docker.io iproute2 systemd
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Point the chart at the published image
+        run: >-
+          sed -i -E "s,(repository: |image: \")quoris,\1ghcr.io/${GITHUB_REPOSITORY,,},"
+          deploy/helm/quoris/values.yaml deploy/kubernetes.yaml
       - run: make dist ARTIFACTS='${{ matrix.artifacts }}'
       - run: make test-dist
       - name: Test the Debian package and the image
