@@ -14,7 +14,7 @@ install -D -m 600 -t "$stage/etc/quoris" deploy/backup.env
 
 doc=$stage/share/doc/quoris
 install -D -m 644 -t "$doc" LICENSE CHANGELOG.md
-for page in docs/*.md docs/{getting-started,concepts,operations,reference}/*.md; do
+for page in docs/*.md docs/{getting-started,concepts,operations,reference,adr}/*.md docs/pictures/*.{png,svg}; do
     install -D -m 644 "$page" "$doc/${page#docs/}"
 done
 deploy/notices.py >"$doc/THIRD-PARTY-NOTICES.txt"
