@@ -144,6 +144,8 @@ fn start_node(authority: &Authority, arguments: &[&str]) -> (Node, [u16; 2]) {
         ["--tls-key-file", &key],
         ["--tls-auth-clients", "no"],
         ["--appendfsync", "no"],
+        // An election would abort watches, and a pop behind a slow response would be rejected.
+        ["--cluster-node-timeout", "30000"],
     ];
     node.set_arguments(&[common.as_flattened(), arguments].concat());
     node.enable_standalone_port();
@@ -191,8 +193,7 @@ fn single_node_runs_whole_pipelines_on_every_port() {
 #[test]
 fn follower_runs_whole_pipelines() {
     let authority = Authority::new("tests");
-    // An election would abort watches.
-    let start = |_| start_node(&authority, &["--cluster-node-timeout", "5000"]);
+    let start = |_| start_node(&authority, &[]);
     let (nodes, tls): (_, Vec<_>) = (0..3).map(start).unzip();
     let cluster = Cluster::bootstrap(1, nodes);
     let node = cluster.followers_of("key")[0];

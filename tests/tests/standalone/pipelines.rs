@@ -9,7 +9,7 @@ use quoris_tests::wait;
 
 use super::{Client, Shard};
 
-const REJECTED: &str = "TRYAGAIN The blocking command was not executed: \
+const REJECTED: &str = "TRYAGAIN The blocking command and those after it were not executed: \
     the client closed its side of the connection while its commands were waiting";
 
 #[test]
@@ -90,32 +90,57 @@ fn commands_of_a_client_that_has_closed_its_side_run_also_during_an_election() {
 }
 
 #[test]
-fn paused_pipeline_of_a_half_closed_client_runs_without_its_pop() {
+fn paused_pipeline_of_a_half_closed_client_ends_at_its_pop() {
     let node = Node::start_gateway(&[]);
     let mut operator = Client::connect(node.address());
     for mut client in [node.address(), node.standalone_address()].map(Client::connect) {
         assert_eq!(operator.call("FLUSHALL; CLIENT PAUSE 1000000 WRITE"), "OK; OK");
-        client.send("RPUSH queue job; BLPOP queue 0; INCR n; LLEN queue");
+        client.send("RPUSH queue job; BLPOP queue 0; LPOP queue");
         client.0.shutdown_write().expect("the connection is open");
         wait::until("the client is paused", || {
             (info(node.address(), "blocked_clients") == Some(1)).then_some(())
         });
         assert_eq!(operator.call("CLIENT UNPAUSE"), "OK");
-        assert_eq!(client.read(4), format!("1; {REJECTED}; 1; 1"));
+        assert_eq!(client.read(2), format!("1; {REJECTED}"));
         client.assert_closed();
+        assert_eq!(operator.call("LLEN queue"), "1");
     }
 }
 
 #[test]
-fn pops_of_a_half_closed_client_are_rejected_after_a_wait_on_the_leader() {
+fn pop_of_a_half_closed_client_is_rejected_after_a_wait_on_the_leader() {
     let shard = Shard::start(&["--cluster-node-timeout", "30000"]);
     let (mut client, mut operator) = (shard.connect(), shard.connect_to_leader());
     assert_eq!(operator.call("RPUSH queue job; CLIENT PAUSE 1000000 WRITE"), "1; OK");
-    client.send("BLPOP queue 0; INCR n; BLPOP queue 0; LLEN queue");
+    client.send("BLPOP none 0; LPOP queue");
     client.0.shutdown_write().expect("the connection is open");
     assert_eq!(client.read(1), REJECTED);
     assert_eq!(operator.call("CLIENT UNPAUSE"), "OK");
-    assert_eq!(client.read(3), format!("1; {REJECTED}; 1"));
+    client.assert_closed();
+    assert_eq!(operator.call("LLEN queue"), "1");
+}
+
+#[test]
+fn pop_behind_a_slow_response_is_rejected_only_if_its_client_has_closed() {
+    let shard = Shard::start(&[]);
+    let (mut open, mut closed) = (shard.connect(), shard.connect());
+    let mut operator = shard.connect_to_leader();
+    assert_eq!(operator.call("RPUSH queue job other; CLIENT PAUSE 1000000 WRITE"), "2; OK");
+    for client in [&mut open, &mut closed] {
+        assert_eq!(client.call("PING"), "PONG");
+        client.send("SET k v; BLPOP queue 0");
+    }
+    closed.0.shutdown_write().expect("the connection is open");
+    let mut observer = shard.connect();
+    wait::until("both writes are forwarded", || {
+        (observer.call("CLIENT LIST").matches("cmd=set").count() == 2).then_some(())
+    });
+    // Longer than the node timeout.
+    std::thread::sleep(std::time::Duration::from_millis(2100));
+    assert_eq!(operator.call("CLIENT UNPAUSE"), "OK");
+    assert_eq!(closed.read(2), format!("OK; {REJECTED}"));
+    assert_eq!(open.read(2), "OK; [queue job]");
+    assert_eq!(operator.call("LLEN queue"), "1");
 }
 
 #[test]

@@ -135,7 +135,7 @@ pub enum Effect {
     /// Reply that forwarding has failed.
     Fail(Failure),
     /// Reply that a blocking command has not run, because its client closed its side while it was
-    /// waiting to start. The client's later blocking pops must not run either.
+    /// waiting to start. Then close the connection, as if the command had blocked.
     Withdrawn,
     /// Run a [`UnitKind::Local`]. `follows_failure` tells whether its pipeline has had a [`Failure`].
     Run {

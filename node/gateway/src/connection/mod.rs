@@ -14,8 +14,8 @@
 //!   Their commands keep running while memory is plentiful. After that they pause, and the input is
 //!   buffered up to the query buffer limit, beyond which the client is disconnected.
 //! - **End of input.** All commands that were received run, even if their replies cannot be sent.
-//!   The connection closes after the last one, or at the first one that blocks. Unlike in Redis, a
-//!   blocking pop is rejected after a wait during which the client may have left.
+//!   The connection closes after the last one, or at the first one that blocks. Unlike in Redis, it
+//!   also closes at a blocking pop after a wait during which the client may have left.
 
 mod accept;
 mod lifecycle;
@@ -116,6 +116,11 @@ impl Connection<'_> {
             }
             if session.state() != ConnectionState::Ready {
                 ready!(self.poll_parked(cx));
+                continue;
+            }
+            if session.waits.has_slow_response.get() {
+                session.waits.has_slow_response.set(false);
+                session.may_have_left.set(self.poll_eof(cx, READ_AHEAD_BYTES).is_ready());
                 continue;
             }
             if session.dirty.get() {

@@ -35,7 +35,7 @@ impl Runner<'_> {
             _ if entry.may_block(&args) && !entry.has_handler => {
                 let writes = entry.command.is_write();
                 if writes && self.session.may_have_left.get() {
-                    return Some(self.reject(entry, &node_error::CLOSED_WHILE_WAITING, output));
+                    return Some(self.reject_abandoned_pop(entry, output));
                 }
                 UnitKind::Blocking { writes }
             }

@@ -235,7 +235,7 @@ impl<'a> Runner<'a> {
         let request = parsed.request(input, entry.command_index, self.session.options.db.get());
         let may_block = !IS_DIRECT && entry.may_block(&request.args);
         if writes && may_block && self.session.may_have_left.get() {
-            return Err(Refusal::Reject(node_error::CLOSED_WHILE_WAITING));
+            return Ok(self.reject_abandoned_pop(entry, output));
         }
         if writes && entry.needs_admission(parsed.end - parsed.start) {
             let (service, bytes) = (&self.gateway.service, parsed.end - parsed.start);
@@ -276,6 +276,21 @@ impl<'a> Runner<'a> {
             Some(it) => it.reason != ReadOnlyReason::Declared || self.session.proxy().is_some(),
             None => entry.is_leader_only_read && self.session.proxy().is_some(),
         }
+    }
+
+    /// Ends the pipeline at the blocking pop of a client that may have left. Had the pop blocked, the
+    /// commands behind it would not have run.
+    #[cold]
+    pub(super) fn reject_abandoned_pop(
+        &mut self,
+        entry: &CommandEntry,
+        output: &mut Vec<u8>,
+    ) -> StepResult {
+        if self.has_joined_batch {
+            return StepResult::ParkAndRetry(ConnectionState::Batch);
+        }
+        self.reject(entry, &node_error::CLOSED_WHILE_WAITING, output);
+        StepResult::Close
     }
 
     /// Adds a command to the open batch.

@@ -28,6 +28,7 @@ use crate::session::{ConnectionState, Kind, ReplyMode, Session, apply_reply_mode
 pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
     let Some(client) = session.standalone() else { return };
     let (view, forwarder) = (ClientView { gateway, session }, &gateway.forwarder);
+    let started_at = client.borrow().started_at();
     loop {
         if session.is_closed() {
             return client.borrow_mut().disconnect(&mut forwarder.borrow_mut());
@@ -42,7 +43,12 @@ pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
         gateway.client_held.notify_one();
     }
     let enter = |state| session.state.replace(state) != state;
+    let is_slow = |start: Instant| start.elapsed() > gateway.cluster.peers.timing().election_max;
     match client.status() {
+        Status::Idle if started_at.is_some_and(is_slow) => {
+            session.waits.has_slow_response.set(true);
+            session.transport.wake();
+        }
         Status::Sent { may_block: false } => session.state.set(ConnectionState::Batch),
         Status::Sent { may_block: true } => session.state.set(ConnectionState::FirstAttempt),
         // This sends earlier replies, and then lets the connection watch for a disconnect.
@@ -80,8 +86,8 @@ fn apply(gateway: &Rc<Gateway>, session: &Rc<Session>, effect: Effect) {
         }
         Effect::Fail(failure) => apply(gateway, session, Effect::Error(error_of(failure))),
         Effect::Withdrawn => {
-            session.may_have_left.set(true);
             apply(gateway, session, Effect::Error(node_error::CLOSED_WHILE_WAITING));
+            session.transport.close_after_reply();
         }
         Effect::Run { command, db, follows_failure } => {
             let spans = parse_spans(&command);

@@ -115,7 +115,7 @@ errors! {
     /// Sent to blocked clients when the node loses leadership and no new leader is known.
     UNBLOCKED_BY_ROLE_CHANGE = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
     /// A blocking command could have taken an element that was pushed after its client had left.
-    CLOSED_WHILE_WAITING = "TRYAGAIN The blocking command was not executed: the client closed its side of the connection while its commands were waiting";
+    CLOSED_WHILE_WAITING = "TRYAGAIN The blocking command and those after it were not executed: the client closed its side of the connection while its commands were waiting";
     /// `CLIENT UNBLOCK … ERROR`.
     UNBLOCKED_BY_CLIENT = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
     /// `CLIENT UNBLOCK` with an unknown reason.

@@ -185,6 +185,9 @@ pub(crate) struct Waits {
     /// An entry that advances the shard's replicated clock was committed for this connection, so
     /// its next reads need no [`ConnectionState::Expiry`].
     pub(crate) time_committed: Cell<bool>,
+    /// Its forwarded commands took longer than the node timeout, and its connection has yet to check
+    /// whether the client has closed in the meantime.
+    pub(crate) has_slow_response: Cell<bool>,
     /// The size and the node of the longest queue to which its latest input has published.
     pub(crate) longest_relay_queue: Cell<Option<(usize, RaftId)>>,
 }
@@ -245,8 +248,8 @@ pub struct Session {
     pub(crate) has_pending_commands: Cell<bool>,
     /// The input that follows `input`.
     pub(crate) read_ahead: ReadAhead,
-    /// Its commands have waited for a leader, a pause or a script after the end of its input. The
-    /// client may be long gone, so its remaining blocking pops are rejected.
+    /// Its commands have waited for a leader, a pause, a script or a slow response after the end of
+    /// its input. The client may be long gone, so its pipeline ends at the next blocking pop.
     pub(crate) may_have_left: Cell<bool>,
     /// It is in the flusher's list.
     pub(crate) dirty: Cell<bool>,
