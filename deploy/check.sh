@@ -10,6 +10,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 chart=deploy/helm/quoris
+release=quoris
 manifest_file=deploy/kubernetes.yaml
 required_values=auth.existingSecret=quoris,provisioned.pods=3,provisioned.nodes=1
 
@@ -29,7 +30,7 @@ END
 
 # Suppresses helm's warnings about the symbolic links to deploy/monitoring.
 render() {
-    helm template quoris "$chart" --namespace default --set "$required_values" "$@" \
+    helm template "$release" "$chart" --namespace default --set "$required_values" "$@" \
         2> >(grep -v 'symbolic link' >&2)
 }
 
@@ -108,6 +109,12 @@ expect_rejected "at '/backup/url'" --set backup.url=/backups
 expect_rejected "at '/backup/keep'" --set backup.keep=0
 expect_rejected "persistence none" --set 'config=persistence none,archive.existingClaim=archive'
 expect_rejected "at '/podAnnotations/port'" --set podAnnotations.port=1
+expect_rejected "at '/service/annotations/port'" --set service.annotations.port=1
+expect_rejected "at '/placement/nodeSelector/ssd'" --set placement.nodeSelector.ssd=true
+expect_rejected "provisioned.nodes are required" --set provisioned=null
+release=a.b expect_rejected "the release name must"
+release=no expect_rendered auth.existingSecret=007 'instance: "no"' 'secretName: "007"'
+expect_rendered enabled=true,config=null '^kind: StatefulSet'
 expect_rejected "data is already in use" --set 'extraVolumes[0].name=data'
 expect_rejected "no volume named acl" --set 'extraVolumeMounts[0].name=acl,extraVolumeMounts[0].mountPath=/acl'
 expect_rejected "requires tls.existingSecret" --set tls.authClients=true
@@ -120,7 +127,7 @@ s3_backup=backup.enabled=true,backup.url=s3://bucket/prefix,backup.existingSecre
 volume_backup=backup.enabled=true,backup.existingClaim=backups
 expect_rendered "$s3_backup" '^kind: CronJob' '- "s3://bucket/prefix"' '- --archive=/archive' '- --archive-dir' \
     'quoris-shrink, quoris-backup]'
-expect_rendered "$volume_backup" '- "/repository"' 'claimName: backups'
+expect_rendered "$volume_backup" '- "/repository"' 'claimName: "backups"'
 custom=$volume_backup,annotations.owner=shop,podAnnotations.team=cache,podSecurityContext.runAsUser=2000
 custom+=,podSecurityContext.runAsGroup=null,containerSecurityContext.privileged=false
 custom+=',extraVolumes[0].name=acl,extraVolumes[0].secret.secretName=users'

@@ -14,14 +14,14 @@ metadata:
   name: quoris
   labels:
     app.kubernetes.io/name: quoris
-    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/instance: "quoris"
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   podSelector:
     matchLabels:
       app.kubernetes.io/name: quoris
-      app.kubernetes.io/instance: quoris
+      app.kubernetes.io/instance: "quoris"
   policyTypes: [Ingress]
   ingress:
     # Cluster bus: only the nodes of this release.
@@ -29,14 +29,14 @@ spec:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: quoris
-              app.kubernetes.io/instance: quoris
+              app.kubernetes.io/instance: "quoris"
       ports:
         - port: 16379
     # Client ports: this release's own pods, and the configured clients.
     - from:
         - podSelector:
             matchLabels:
-              app.kubernetes.io/instance: quoris
+              app.kubernetes.io/instance: "quoris"
             matchExpressions:
               - key: app.kubernetes.io/name
                 operator: In
@@ -61,7 +61,7 @@ metadata:
   name: quoris
   labels:
     app.kubernetes.io/name: quoris
-    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/instance: "quoris"
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 spec:
@@ -70,7 +70,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: quoris
-      app.kubernetes.io/instance: quoris
+      app.kubernetes.io/instance: "quoris"
 ---
 # Source: quoris/templates/config.yaml
 apiVersion: v1
@@ -79,7 +79,7 @@ metadata:
   name: quoris
   labels:
     app.kubernetes.io/name: quoris
-    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/instance: "quoris"
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 data:
@@ -103,7 +103,7 @@ metadata:
   name: quoris-pods
   labels:
     app.kubernetes.io/name: quoris
-    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/instance: "quoris"
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/component: pods
@@ -112,7 +112,7 @@ spec:
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: quoris
-    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/instance: "quoris"
   ports:
     - name: redis
       port: 6379
@@ -131,7 +131,7 @@ metadata:
   name: quoris
   labels:
     app.kubernetes.io/name: quoris
-    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/instance: "quoris"
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/component: clients
@@ -139,7 +139,7 @@ spec:
   type: ClusterIP
   selector:
     app.kubernetes.io/name: quoris
-    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/instance: "quoris"
   ports:
     - name: redis
       port: 6379
@@ -152,7 +152,7 @@ metadata:
   name: quoris-standalone
   labels:
     app.kubernetes.io/name: quoris
-    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/instance: "quoris"
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/component: standalone
@@ -160,7 +160,7 @@ spec:
   type: ClusterIP
   selector:
     app.kubernetes.io/name: quoris
-    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/instance: "quoris"
   ports:
     - name: redis
       port: 6379
@@ -173,7 +173,7 @@ metadata:
   name: quoris-operator
   labels:
     app.kubernetes.io/name: quoris
-    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/instance: "quoris"
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 spec:
@@ -183,12 +183,12 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: quoris-operator
-      app.kubernetes.io/instance: quoris
+      app.kubernetes.io/instance: "quoris"
   template:
     metadata:
       labels:
         app.kubernetes.io/name: quoris-operator
-        app.kubernetes.io/instance: quoris
+        app.kubernetes.io/instance: "quoris"
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -232,7 +232,7 @@ spec:
       volumes:
         - name: secret
           secret:
-            secretName: quoris
+            secretName: "quoris"
             defaultMode: 0440
             items:
               - key: password
@@ -245,7 +245,7 @@ metadata:
   name: quoris
   labels:
     app.kubernetes.io/name: quoris
-    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/instance: "quoris"
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
   annotations:
@@ -262,16 +262,16 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: quoris
-      app.kubernetes.io/instance: quoris
+      app.kubernetes.io/instance: "quoris"
   template:
     metadata:
       labels:
         app.kubernetes.io/name: quoris
-        app.kubernetes.io/instance: quoris
+        app.kubernetes.io/instance: "quoris"
         app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
       annotations:
-        checksum/config: 802a4c28e847193518efde1d2e5fc0015fff3aaa569a4922c6b5b4235504bd42
+        checksum/config: 903f4f86d08a273dbe2fe04bb18dd3481811b37ba45a48f8e8e22319da127eaa
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -292,14 +292,14 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: quoris
-              app.kubernetes.io/instance: quoris
+              app.kubernetes.io/instance: "quoris"
         - topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           maxSkew: 1
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: quoris
-              app.kubernetes.io/instance: quoris
+              app.kubernetes.io/instance: "quoris"
       containers:
         - name: node
           image: "quoris:0.1.0"
@@ -384,7 +384,7 @@ spec:
             name: quoris
         - name: secret
           secret:
-            secretName: quoris
+            secretName: "quoris"
             defaultMode: 0440
             items:
               - key: cluster-secret

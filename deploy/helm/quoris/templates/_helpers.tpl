@@ -1,6 +1,9 @@
 {{- /* Templates shared by several manifests. */ -}}
 
 {{- define "quoris.name" -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" .Release.Name) -}}
+{{- fail "the release name must start with a letter and contain no dots, because it is part of Service names" -}}
+{{- end -}}
 {{- if contains .Chart.Name .Release.Name -}}
 {{ .Release.Name | trunc 40 | trimSuffix "-" }}
 {{- else -}}
@@ -10,7 +13,7 @@
 
 {{- define "quoris.selector" -}}
 app.kubernetes.io/name: quoris
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
 {{- define "quoris.labels" -}}
@@ -56,7 +59,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- define "quoris.tlsVolume" -}}
 - name: tls
   secret:
-    secretName: {{ .Values.tls.existingSecret }}
+    secretName: {{ .Values.tls.existingSecret | quote }}
     defaultMode: 0440
     items:
       - {key: ca.crt, path: ca.crt}
@@ -73,7 +76,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 
 {{- /* Pods of the StatefulSet, including those that are leaving the cluster. */ -}}
 {{- define "quoris.pods" -}}
-{{ .Values.provisioned.pods | default .Values.pods }}
+{{ (.Values.provisioned).pods | default .Values.pods }}
 {{- end -}}
 
 {{- /* DNS domain of the pods. */ -}}
@@ -83,7 +86,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 
 {{- /* Not empty if `config` sets `persistence none`. */ -}}
 {{- define "quoris.inMemory" -}}
-{{ regexFind `(?im)^\s*persistence\s+["']?none` .Values.config }}
+{{ regexFind `(?im)^\s*persistence\s+["']?none` (.Values.config | default "") }}
 {{- end }}
 
 {{- /* Pod memory: maxmemory of all nodes plus 50% overhead, plus 128 MiB for the process. Without
@@ -139,7 +142,7 @@ containers:
 volumes:
   - name: secret
     secret:
-      secretName: {{ include "quoris.secret" . }}
+      secretName: {{ include "quoris.secret" . | quote }}
       defaultMode: 0440
       items:
         - key: password
@@ -163,7 +166,7 @@ tolerations: {{- toYaml . | nindent 2 }}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ . }}
+  - name: {{ . | quote }}
   {{- end }}
 {{- end }}
 {{- end -}}

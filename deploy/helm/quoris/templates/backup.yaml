@@ -24,7 +24,7 @@ spec:
         metadata:
           labels:
             app.kubernetes.io/name: quoris-backup
-            app.kubernetes.io/instance: {{ .Release.Name }}
+            app.kubernetes.io/instance: {{ .Release.Name | quote }}
           {{- with .Values.podAnnotations }}
           annotations: {{- toYaml . | nindent 12 }}
           {{- end }}
@@ -32,7 +32,7 @@ spec:
           restartPolicy: Never
           {{- include "quoris.pod" . | nindent 10 }}
           {{- with $backup.serviceAccountName }}
-          serviceAccountName: {{ . }}
+          serviceAccountName: {{ . | quote }}
           {{- end }}
           containers:
             - name: backup
@@ -60,7 +60,7 @@ spec:
               {{- with $backup.existingSecret }}
               envFrom:
                 - secretRef:
-                    name: {{ . }}
+                    name: {{ . | quote }}
               {{- end }}
               resources: {{- toYaml $backup.resources | nindent 16 }}
               securityContext: {{- toYaml .Values.containerSecurityContext | nindent 16 }}
@@ -84,7 +84,7 @@ spec:
           volumes:
             - name: secret
               secret:
-                secretName: {{ include "quoris.secret" . }}
+                secretName: {{ include "quoris.secret" . | quote }}
                 defaultMode: 0440
                 items:
                   - key: password
@@ -97,11 +97,11 @@ spec:
             {{- with $backup.existingClaim }}
             - name: repository
               persistentVolumeClaim:
-                claimName: {{ . }}
+                claimName: {{ . | quote }}
             {{- end }}
             {{- with .Values.archive.existingClaim }}
             - name: archive
               persistentVolumeClaim:
-                claimName: {{ . }}
+                claimName: {{ . | quote }}
             {{- end }}
 {{- end }}

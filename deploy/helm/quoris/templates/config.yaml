@@ -1,10 +1,10 @@
 {{- if and .Values.tls.authClients (not .Values.tls.existingSecret) }}
 {{- fail "tls.authClients requires tls.existingSecret" }}
 {{- end }}
-{{- with regexFind `(?im)^\s*(nodes|(standalone-|sentinel-|cluster-|admin-)?(tls-)?port|admin-tls|tls-auth-clients)\s` .Values.config }}
+{{- with regexFind `(?im)^\s*(nodes|(standalone-|sentinel-|cluster-|admin-)?(tls-)?port|admin-tls|tls-auth-clients)\s` (.Values.config | default "") }}
 {{- fail (printf "config cannot set %s, which the chart manages: see the values nodes, tls and sentinel" (trim .)) }}
 {{- end }}
-{{- if and (include "quoris.hasMetricsUser" .) (regexMatch `(?im)^\s*aclfile\s` .Values.config) }}
+{{- if and (include "quoris.hasMetricsUser" .) (regexMatch `(?im)^\s*aclfile\s` (.Values.config | default "")) }}
 {{- fail `config cannot set aclfile while the chart defines the user metrics. Use user lines instead,
 or set auth.existingSecret and monitoring.enabled=false` }}
 {{- end }}

@@ -33,7 +33,7 @@ spec:
         serverName: {{ include "quoris.name" . }}-0.{{ include "quoris.domain" . }}
         ca:
           secret:
-            name: {{ .Values.tls.existingSecret }}
+            name: {{ .Values.tls.existingSecret | quote }}
             key: ca.crt
       {{- end }}
       basicAuth:
@@ -41,7 +41,7 @@ spec:
           name: {{ include "quoris.name" . }}-metrics-user
           key: username
         password:
-          name: {{ include "quoris.secret" . }}
+          name: {{ include "quoris.secret" . | quote }}
           key: metrics-password
       relabelings:
         - targetLabel: job

@@ -22,7 +22,7 @@ spec:
     - from:
         - podSelector:
             matchLabels:
-              app.kubernetes.io/instance: {{ .Release.Name }}
+              app.kubernetes.io/instance: {{ .Release.Name | quote }}
             matchExpressions:
               - key: app.kubernetes.io/name
                 operator: In

@@ -31,7 +31,7 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: quoris-shrink
-        app.kubernetes.io/instance: {{ .Release.Name }}
+        app.kubernetes.io/instance: {{ .Release.Name | quote }}
       {{- with .Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}

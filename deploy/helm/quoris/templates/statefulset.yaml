@@ -82,7 +82,7 @@ spec:
             - name: METRICS_PASSWORD
               valueFrom:
                 secretKeyRef:
-                  name: {{ include "quoris.secret" . }}
+                  name: {{ include "quoris.secret" . | quote }}
                   key: metrics-password
             - name: QUORIS_CONF_USER
               value: metrics on ">$(METRICS_PASSWORD)" +info
@@ -91,7 +91,7 @@ spec:
             - name: QUORIS_CONF_SENTINEL_PASSWORD
               valueFrom:
                 secretKeyRef:
-                  name: {{ include "quoris.secret" . }}
+                  name: {{ include "quoris.secret" . | quote }}
                   key: sentinel-password
             {{- end }}
             - name: POD_NAME
@@ -181,7 +181,7 @@ spec:
             name: {{ include "quoris.name" . }}
         - name: secret
           secret:
-            secretName: {{ include "quoris.secret" . }}
+            secretName: {{ include "quoris.secret" . | quote }}
             defaultMode: 0440
             items:
               - key: cluster-secret
@@ -196,7 +196,7 @@ spec:
         {{- with .Values.archive.existingClaim }}
         - name: archive
           persistentVolumeClaim:
-            claimName: {{ . }}
+            claimName: {{ . | quote }}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
@@ -210,7 +210,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
-        storageClassName: {{ . }}
+        storageClassName: {{ . | quote }}
         {{- end }}
         resources:
           requests:
