@@ -13,10 +13,18 @@ install -D -m 640 -t "$stage/etc/quoris" deploy/quoris.conf
 install -D -m 600 -t "$stage/etc/quoris" deploy/backup.env
 
 doc=$stage/share/doc/quoris
-install -D -m 644 -t "$doc" LICENSE CHANGELOG.md
+install -D -m 644 -t "$doc" LICENSE CHANGELOG.md SECURITY.md
 for page in docs/*.md docs/{getting-started,concepts,operations,reference,adr}/*.md docs/pictures/*.{png,svg}; do
     install -D -m 644 "$page" "$doc/${page#docs/}"
 done
+# The source tree is not packaged, so a link that leaves docs/ becomes a path.
+replace_source_links() { # PATTERN_OF_ROOT PAGE...
+    sed -E -i -e "s|\[\`?([^]\`]*)\`?\]\($1\1\)|\`\1\`|g" \
+        -e "s|\[([^]]*)\]\($1([^)#]*)[^)]*\)|\1 (source tree: \`\2\`)|g" "${@:2}"
+}
+replace_source_links '\.\./' "$doc"/*.md
+replace_source_links '\.\./\.\./' "$doc"/*/*.md
+sed -i 's|](docs/|](|g' "$doc/CHANGELOG.md" "$doc/SECURITY.md"
 deploy/notices.py >"$doc/THIRD-PARTY-NOTICES.txt"
 install -m 644 "$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html" "$doc/THIRD-PARTY-RUST-STD.html"
 
