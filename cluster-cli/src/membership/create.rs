@@ -41,6 +41,9 @@ use crate::{
 /// The reply timeout of `CLUSTER FORM`, which first waits for the node's in-flight writes.
 const FORM_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How long the progress line omits findings, which are expected until leaders are elected.
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
+
 /// When the cluster was formed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Formed {
@@ -69,7 +72,7 @@ pub async fn run(args: &Create, connector: &Connector) -> CliResult {
             resume_interrupted(&state, connector).await?;
             Formed::Now
         } else if args.confirmation.dry_run {
-            print_result(args, Formed::Already, None);
+            print_result(args, connector, Formed::Already, None);
             return Ok(());
         } else {
             announce_addresses(&nodes, connector).await?;
@@ -78,7 +81,7 @@ pub async fn run(args: &Create, connector: &Connector) -> CliResult {
         let mut progress = Progress::new(args.output.json);
         wait_until_healthy(&nodes, connector, Instant::now() + args.timeout, &mut progress).await?;
         add_rules(args, progress, connector).await?;
-        print_result(args, formed, None);
+        print_result(args, connector, formed, None);
         return Ok(());
     };
     let plan = build_plan(candidates, args.replicas)?;
@@ -100,7 +103,7 @@ pub async fn run(args: &Create, connector: &Connector) -> CliResult {
     let mut progress = Progress::new(args.output.json);
     execute_plan(&plan, &nodes, connector, args.timeout, &mut progress).await?;
     add_rules(args, progress, connector).await?;
-    print_result(args, Formed::Now, Some(&plan));
+    print_result(args, connector, Formed::Now, Some(&plan));
     Ok(())
 }
 
@@ -176,10 +179,17 @@ async fn announce_addresses(nodes: &[Endpoint], connector: &Connector) -> CliRes
     Ok(())
 }
 
-fn print_result(args: &Create, formed: Formed, plan: Option<&Plan>) {
+fn print_result(args: &Create, connector: &Connector, formed: Formed, plan: Option<&Plan>) {
     let first = &args.nodes[0];
+    let options = if connector.is_tls() || connector.auth_command().is_some() {
+        " with the same credentials and TLS options"
+    } else {
+        ""
+    };
     let text = match formed {
-        Formed::Now => &format!("created; to inspect the cluster, run: cluster-cli status {first}"),
+        Formed::Now => {
+            &format!("created; to inspect the cluster, run{options}: cluster-cli status {first}")
+        }
         Formed::Already => "these nodes already form one cluster; nothing was changed",
     };
     let cluster_id = plan.map(|plan| &plan.cluster_id);
@@ -250,6 +260,7 @@ async fn wait_until_healthy(
     progress: &mut Progress,
 ) -> CliResult {
     let mut backoff = retry::backoff();
+    let grace_end = Instant::now() + STARTUP_GRACE;
     loop {
         let reason = match diagnostics::collect(&nodes[0], connector).await {
             Ok(status) if status.nodes.len() < nodes.len() => {
@@ -278,8 +289,12 @@ async fn wait_until_healthy(
                  `cluster-cli doctor {first}`"
             )));
         }
-        let first_reason = reason.split(';').next().unwrap_or_default();
-        progress.step(format!("waiting for the nodes: {first_reason}"));
+        if Instant::now() < grace_end {
+            progress.step("waiting for the nodes");
+        } else {
+            let first_reason = reason.split(';').next().unwrap_or_default();
+            progress.step(format!("waiting for the nodes: {first_reason}"));
+        }
         sleep(backoff.next_delay()).await;
     }
 }
