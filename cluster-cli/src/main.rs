@@ -30,13 +30,13 @@ use quoris_diagnostics::{address, endpoint, findings, table, view};
 use rustix::fs::Mode;
 
 use crate::{
-    args::{Cli, Command, NodeRole, UpgradeCommand},
+    args::{Cli, Command, DEFAULT_NODE, NodeRole, UpgradeCommand},
     backup::restore,
     connect::{
         Connector,
         discovery::{check_same_cluster, find_cluster_port},
     },
-    error::CliResult,
+    error::{CliResult, ErrorCode},
     inspect::{check, ping, status, top},
     membership::{create, drain, failover},
     recovery::{recover, repair},
@@ -59,7 +59,15 @@ fn main() -> ExitCode {
     match runtime.block_on(run(&mut cli)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprint_line(format_args!("cluster-cli: {error}"));
+            let is_default_unreachable = cli.uses_default_node
+                && error.code == ErrorCode::Unreachable
+                && error.to_string().contains(DEFAULT_NODE);
+            let hint = if is_default_unreachable {
+                " (this is the default address; select another with --node or QUORIS_NODE)"
+            } else {
+                ""
+            };
+            eprint_line(format_args!("cluster-cli: {error}{hint}"));
             ExitCode::from(error.code as u8)
         }
     }

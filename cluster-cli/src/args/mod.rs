@@ -30,7 +30,7 @@ pub use self::change::{
 pub use self::colocate::{Colocate, ColocateAction, InitialRules};
 pub use self::copy::{Compare, Export, Import, SourceServer};
 pub use self::inspect::{InspectArgs, PingArgs, Top};
-pub use self::node::NodeRole;
+pub use self::node::{DEFAULT_NODE, NodeRole};
 use self::password::{CLUSTER, Password};
 pub use self::recover::Recover;
 pub use self::repository::{ListBackups, Location, PullBackup, PushBackup};
@@ -66,6 +66,9 @@ pub struct Cli {
     /// `--node`, if it accompanies positional targets, which must then belong to its cluster.
     #[arg(skip)]
     pub seed: Option<Endpoint>,
+    /// Whether the command needs a node, and neither the arguments nor the environment name one.
+    #[arg(skip)]
+    pub uses_default_node: bool,
 }
 
 impl Cli {

@@ -230,6 +230,7 @@ impl Cli {
             *node = Endpoint::seed(url.address.clone());
         }
         self.seed = urls.get(nodes.len()).map(|url| Endpoint::seed(url.address.clone()));
+        self.uses_default_node = urls.is_empty();
         let mut accesses =
             urls.into_iter().map(|url| url.access).filter(|it| *it != Access::default());
         let access = accesses.next().unwrap_or_default();
@@ -305,6 +306,18 @@ mod tests {
             ("recover --node h:1", None),
         ] {
             assert_eq!(selected(line, None).as_deref(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn default_node_is_distinguished_from_a_named_one() {
+        for (line, variable, expected) in [
+            ("status", None, true),
+            ("status", Some(DEFAULT_NODE), false),
+            ("status 127.0.0.1:7400", None, false),
+            ("demo", None, false),
+        ] {
+            assert_eq!(parse(line, variable).expect(line).uses_default_node, expected, "{line}");
         }
     }
 
