@@ -159,7 +159,8 @@ impl TlsCluster {
         let create = ["create", "--yes", "--replicas", "0"].map(str::to_owned);
         let args: Vec<_> = create.into_iter().chain(cluster.addresses()).collect();
         let args: Vec<_> = args.iter().map(String::as_str).collect();
-        cluster.cli(&args).success();
+        let output = cluster.cli(&args).success();
+        assert!(output.contains("the same credentials and TLS options"), "{output}");
         cluster
     }
 
@@ -233,6 +234,16 @@ fn events_name_nodes_by_their_tls_ports() {
     wait::until("the election is reported", || {
         let history = cluster.cli(&["log", "events", address]).stdout;
         history.contains(&format!("{address} was elected leader")).then_some(())
+    });
+}
+
+#[test]
+fn cli_suggests_cacert_for_an_unknown_issuer() {
+    let certificates = Certificates::new();
+    let node = TlsNode::start(&certificates);
+    let address = format!("127.0.0.1:{}", node.port);
+    wait::until("the error suggests --cacert", || {
+        cli(&["ping", "--tls", &address]).stderr.contains("--cacert").then_some(())
     });
 }
 

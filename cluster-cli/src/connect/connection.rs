@@ -21,7 +21,7 @@ use crate::{
     connect::{
         Connector,
         diagnostics::{Fields, info_number, parse_info},
-        tls::Stream,
+        tls::{Stream, is_unknown_issuer},
     },
     endpoint::{Endpoint, Identity},
     error::{CliError, CliResult},
@@ -112,7 +112,9 @@ impl Connection {
         let stream = match timeout(DEFAULT_TIMEOUT, dial).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
-                let hint = if error.kind() == io::ErrorKind::InvalidData {
+                let hint = if is_unknown_issuer(&error) {
+                    "specify the CA of the server's certificate with --cacert"
+                } else if error.kind() == io::ErrorKind::InvalidData {
                     "check the TLS options, or omit --tls and rediss:// for a port without TLS"
                 } else {
                     "is the node running?"

@@ -33,9 +33,6 @@ use crate::{
     error::{CliError, CliResult},
 };
 
-/// The system trust store on Debian and most other distributions.
-const SYSTEM_CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
-
 /// A plaintext or TLS byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin> Stream for S {}
@@ -93,6 +90,12 @@ impl Tls {
     }
 }
 
+/// Whether a handshake failed because no trusted CA has issued the server's certificate.
+pub fn is_unknown_issuer(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
+    matches!(cause, Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)))
+}
+
 /// Verifies server certificates, optionally without checking the host name.
 #[derive(Debug)]
 struct CertVerifier {
@@ -116,17 +119,24 @@ fn build_verifier(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> CliResul
         let entries = fs::read_dir(dir).map_err(|error| CliError::file(dir, error))?;
         let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
         files.extend(paths.filter(|path| path.is_file()));
-    }
-    if files.is_empty() {
-        files.push(SYSTEM_CA_BUNDLE.into());
+        // The system trust store is no substitute, because the name may go unchecked.
+        if files.is_empty() {
+            return Err(CliError::file(dir, "no PEM certificate found"));
+        }
     }
     let mut roots = RootCertStore::empty();
-    let trusted = files.iter().map(|file| read_certificates(file));
-    let trusted = trusted.collect::<CliResult<Vec<_>>>()?.concat();
+    let trusted = if files.is_empty() {
+        rustls_native_certs::load_native_certs().certs
+    } else {
+        files.iter().map(|file| read_certificates(file)).collect::<CliResult<Vec<_>>>()?.concat()
+    };
     roots.add_parsable_certificates(trusted.iter().cloned());
     let inner =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
-    let inner = inner.map_err(|error| CliError::file(&files[0], error))?;
+    let inner = inner.map_err(|error| match files.first() {
+        Some(file) => CliError::file(file, error),
+        None => CliError::aborted("the system trust store is empty or unreadable; use --cacert"),
+    })?;
     Ok(CertVerifier { inner: Some(inner), trusted, verifies_name, algorithms })
 }
 

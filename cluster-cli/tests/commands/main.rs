@@ -30,6 +30,13 @@ async fn empty_nodes_become_one_cluster() {
 }
 
 #[tokio::test]
+async fn empty_ca_directory_does_not_select_the_system_trust_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = cluster_cli(&["ping", "--tls", "--cacertdir", dir.path().to_str().unwrap()]).await;
+    assert!(output_text(&output).contains("no PEM certificate"), "{}", output_text(&output));
+}
+
+#[tokio::test]
 async fn a_second_create_changes_nothing_and_succeeds() {
     let nodes = FakeNodes::start(&[PlanBehavior::Accept; 3]).await;
     let first = stdout_json(&nodes.create(&["--json"]).await);
