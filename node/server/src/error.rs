@@ -90,3 +90,27 @@ pub enum StartError {
         source: io::Error,
     },
 }
+
+/// Joins an error and its causes like `{:#}`, but omits causes that the text already includes.
+pub fn format_error_chain(error: &anyhow::Error) -> String {
+    let mut text = error.to_string();
+    for cause in error.chain().skip(1) {
+        let suffix = format!(": {cause}");
+        if !text.contains(&suffix) {
+            text.push_str(&suffix);
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_cause_is_printed_once() {
+        let error = StartError::System { operation: "read", source: io::Error::other("denied") };
+        let error = anyhow::Error::new(error).context("node 1");
+        assert_eq!(format_error_chain(&error), "node 1: cannot read: denied");
+    }
+}

@@ -35,6 +35,6 @@ pub mod replay;
 mod steady_clock;
 mod system;
 
-pub use self::error::StartError;
+pub use self::error::{StartError, format_error_chain};
 pub use self::node::{Node, ProcessState};
 pub use self::system::{SystemClock, SystemEntropy};

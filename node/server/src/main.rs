@@ -11,8 +11,8 @@ use anyhow::Context as _;
 use quoris_config::secrets;
 use quoris_env::Exit;
 use quoris_server::cli::{self, Invocation};
-use quoris_server::host;
 use quoris_server::logging::Logging;
+use quoris_server::{format_error_chain, host};
 use quoris_storage::{RealDisk, install_panic_isolation_hook};
 use rustix::fs::Mode;
 
@@ -32,7 +32,7 @@ fn main() -> ExitCode {
         Ok(Exit::Failed) => ExitCode::FAILURE,
         Err(error) => {
             // If stderr is closed, the exit status still reports the failure.
-            let _ = writeln!(std::io::stderr(), "quoris-node: {error:#}");
+            let _ = writeln!(std::io::stderr(), "quoris-node: {}", format_error_chain(&error));
             ExitCode::FAILURE
         }
     }

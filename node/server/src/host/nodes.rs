@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::service_manager::ServiceManager;
 use super::{STOP_TIMEOUT, run_node, shutdown_signal};
 use crate::descriptors::DescriptorBudget;
+use crate::error::format_error_chain;
 use crate::logging::Logging;
 use crate::process::{Arena, SystemProcess, UsageTable};
 use crate::system::SystemEntropy;
@@ -236,7 +237,7 @@ impl Supervisor {
             NodeEvent::Exited(result) => {
                 let reason = match &result {
                     Ok(_) => "storage failure".to_owned(),
-                    Err(error) => format!("{error:#}"),
+                    Err(error) => format_error_chain(error),
                 };
                 let delay = self.nodes[index].restart_backoff.next_delay();
                 let delay_secs = delay.as_secs();
