@@ -128,21 +128,34 @@ fn active_expiry_stops_during_write_pause() {
 }
 
 #[test]
-fn suspended_blocking_pop_is_dropped_when_its_client_disconnects() {
+fn killed_client_is_disconnected_before_the_pause_ends() {
     with_node(&[], async |server| {
         let mut operator = Client::connect(&server).await;
-        operator.assert_reply("RPUSH queue job", ":1\r\n").await;
         operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
-        let consumer = send_on_new_connection(&server, "SET a 1\r\nBLPOP queue 0").await;
+        let client = send_on_new_connection(&server, "SET a 1").await;
         wait_for_paused(&server, 1).await;
-        drop(consumer);
+        operator.assert_reply("CLIENT KILL TYPE normal", ":1\r\n").await;
+        assert_eq!(client.read_to_end().await, "");
+    });
+}
+
+#[test]
+fn pipeline_of_a_half_closed_client_ends_at_its_pop_after_an_internal_pause() {
+    with_node(&[], async |server| {
+        let mut operator = Client::connect(&server).await;
+        let pause = server.gateway.parked.pause_writes();
+        let requests = "RPUSH queue job\r\nBLPOP queue 0\r\nLPOP queue";
+        let mut consumer = send_on_new_connection(&server, requests).await;
+        wait_for_paused(&server, 1).await;
+        consumer.shutdown_write().await;
         // Each round trip lets the node poll all of its sockets.
         for _ in 0..20 {
             operator.assert_reply("PING", "+PONG\r\n").await;
         }
-        operator.assert_reply("CLIENT UNPAUSE", OK).await;
-        operator.assert_reply("RPUSH queue other", ":2\r\n").await;
-        operator.assert_reply("LLEN queue", ":2\r\n").await;
+        drop(pause);
+        let replies = consumer.read_to_end().await;
+        assert!(replies.starts_with(":1\r\n-TRYAGAIN "), "{replies}");
+        operator.assert_reply("LLEN queue", ":1\r\n").await;
     });
 }
 

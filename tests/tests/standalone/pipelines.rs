@@ -90,21 +90,23 @@ fn commands_of_a_client_that_has_closed_its_side_run_also_during_an_election() {
 }
 
 #[test]
-fn paused_pipeline_of_a_half_closed_client_ends_at_its_pop() {
+fn commands_suspended_by_client_pause_are_dropped_when_their_client_closes() {
     let node = Node::start_gateway(&[]);
     let mut operator = Client::connect(node.address());
-    for mut client in [node.address(), node.standalone_address()].map(Client::connect) {
-        assert_eq!(operator.call("FLUSHALL; CLIENT PAUSE 1000000 WRITE"), "OK; OK");
-        client.send("RPUSH queue job; BLPOP queue 0; LPOP queue");
-        client.0.shutdown_write().expect("the connection is open");
-        wait::until("the client is paused", || {
-            (info(node.address(), "blocked_clients") == Some(1)).then_some(())
-        });
-        assert_eq!(operator.call("CLIENT UNPAUSE"), "OK");
-        assert_eq!(client.read(2), format!("1; {REJECTED}"));
-        client.assert_closed();
-        assert_eq!(operator.call("LLEN queue"), "1");
+    assert_eq!(operator.call("RPUSH queue job; CLIENT PAUSE 1000000 WRITE"), "1; OK");
+    for (pipeline, reply) in [
+        ("LLEN queue; LPOP queue", "1"),
+        ("LLEN queue; BLPOP queue 0", "1"),
+        ("MULTI; BLPOP queue 0; EXEC", "OK"),
+    ] {
+        for mut client in [node.address(), node.standalone_address()].map(Client::connect) {
+            client.send(pipeline);
+            client.0.shutdown_write().expect("the connection is open");
+            assert_eq!(client.read(1), reply);
+            client.assert_closed();
+        }
     }
+    assert_eq!(operator.call("CLIENT UNPAUSE; RPUSH queue other"), "OK; 2");
 }
 
 #[test]

@@ -191,11 +191,17 @@ impl ParkedClients {
     /// `CLIENT UNPAUSE`.
     pub fn unpause(&self) {
         self.pause.set(Pause::Off);
-        self.retry_paused();
+        unpark_all(self.paused.take(), ConnectionState::Paused);
     }
 
-    pub(crate) fn retry_paused(&self) {
-        unpark_all(self.paused.take(), ConnectionState::Paused);
+    /// Drops a closed session from the waits that can be long, which would keep its socket open.
+    pub(crate) fn remove(&self, session: &Session) {
+        let waiting = match session.state() {
+            ConnectionState::Paused => &self.paused,
+            ConnectionState::Script => &self.script,
+            _ => return,
+        };
+        waiting.borrow_mut().retain(|it| !std::ptr::eq(&raw const **it, session));
     }
 
     /// Pauses client writes until the returned guard is dropped.

@@ -14,8 +14,9 @@
 //!   Their commands keep running while memory is plentiful. After that they pause, and the input is
 //!   buffered up to the query buffer limit, beyond which the client is disconnected.
 //! - **End of input.** All commands that were received run, even if their replies cannot be sent.
-//!   The connection closes after the last one, or at the first one that blocks. Unlike in Redis, it
-//!   also closes at a blocking pop after a wait during which the client may have left.
+//!   The connection closes after the last one, or at the first one that blocks or that
+//!   `CLIENT PAUSE` suspends. Unlike in Redis, it also closes at a blocking pop after a wait during
+//!   which the client may have left.
 
 mod accept;
 mod lifecycle;
@@ -306,6 +307,12 @@ impl Connection<'_> {
             ConnectionState::Leader | ConnectionState::Paused | ConnectionState::Script => {
                 ready!(self.poll_eof(cx, READ_AHEAD_BYTES));
                 session.may_have_left.set(true);
+                if session.state() == ConnectionState::Paused
+                    && gateway.parked.is_client_paused(/* pauses_as_write */ true)
+                {
+                    session.transport.close_after_reply();
+                    return Poll::Ready(());
+                }
             }
             _ => {}
         }

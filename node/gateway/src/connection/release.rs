@@ -57,6 +57,4 @@ async fn release(gateway: &Gateway, reason: Unfit) {
     }
     close(Session::is_standalone);
     gateway.forwarder.borrow_mut().end_drain();
-    // Releases the closed sessions that the drain has parked.
-    gateway.parked.retry_paused();
 }

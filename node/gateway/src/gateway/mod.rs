@@ -457,6 +457,7 @@ impl Gateway {
         self.instruments.remove_monitor(session);
         self.discard_transaction(session);
         self.service.cancel_blocking(session.id);
+        self.parked.remove(session);
         if let Some(client) = session.standalone() {
             client.borrow_mut().disconnect(&mut self.forwarder.borrow_mut());
         }
