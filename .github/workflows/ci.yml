@@ -22,6 +22,8 @@ jobs:
       image: rust:1.95-bookworm
       # The deployment tests create namespaces and start their own Docker and Kubernetes.
       options: --privileged --init
+      # Their storage drivers cannot use the container's own overlay file system.
+      volumes: [/tmp]
     steps:
       - uses: actions/checkout@v4
         with:
