@@ -109,6 +109,7 @@ expect_rejected "at '/backup/url'" --set backup.url=/backups
 expect_rejected "at '/backup/keep'" --set backup.keep=0
 expect_rejected "persistence none" --set 'config=persistence none,archive.existingClaim=archive'
 expect_rejected "at '/podAnnotations/port'" --set podAnnotations.port=1
+expect_rejected checksum/config --set podAnnotations.checksum/config=a
 expect_rejected "at '/service/annotations/port'" --set service.annotations.port=1
 expect_rejected "at '/placement/nodeSelector/ssd'" --set placement.nodeSelector.ssd=true
 expect_rejected "provisioned.nodes are required" --set provisioned=null
