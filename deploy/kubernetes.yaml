@@ -271,7 +271,7 @@ spec:
         app.kubernetes.io/version: "0.1.0-rc.1"
         app.kubernetes.io/managed-by: Helm
       annotations:
-        checksum/config: 903f4f86d08a273dbe2fe04bb18dd3481811b37ba45a48f8e8e22319da127eaa
+        checksum/config: b72ad8e22a52595af7fcf8acef9a29879847ad41b25aeaf97703a8b91f688be0
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
