@@ -292,13 +292,19 @@ impl Registry {
     }
 }
 
-/// Packs a name of up to seven bytes and its length into an integer. Returns 0 for longer names.
+/// Packs a name of three to seven bytes and its length into an integer. Returns 0 for other names.
 #[inline]
 fn pack_name(name: &[u8]) -> u64 {
-    if name.len() > 7 {
-        return 0;
-    }
-    name.iter().fold(name.len() as u64, |packed, byte| packed << 8 | u64::from(*byte))
+    let word = |bytes: [u8; 4]| u64::from(u32::from_le_bytes(bytes));
+    let bytes = match (name, name.first_chunk().zip(name.last_chunk())) {
+        (&[a, b, c], _) => word([a, b, c, 0]),
+        // The two words overlap in equal bytes.
+        (_, Some((first, last))) if name.len() < 8 => {
+            word(*first) | word(*last) << (8 * (name.len() - 4))
+        }
+        _ => return 0,
+    };
+    bytes << 8 | name.len() as u64
 }
 
 fn unknown_command_error(args: &Args<'_>) -> quoris_engine::CommandError {
@@ -322,6 +328,18 @@ mod tests {
     use quoris_engine::spec::{Group, Spec, key};
 
     use super::*;
+
+    #[test]
+    fn packed_name_keeps_the_length_and_every_byte() {
+        for len in 0..=9 {
+            let (name, mut expected) = (&b"abcdefghi"[..len], [0; 8]);
+            if (3..8).contains(&len) {
+                expected[0] = len as u8;
+                expected[1..=len].copy_from_slice(name);
+            }
+            assert_eq!(pack_name(name).to_le_bytes(), expected);
+        }
+    }
 
     #[test]
     fn new_command_awaits_the_upgrade_and_avoids_the_unchecked_fast_path() {

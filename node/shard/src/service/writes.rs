@@ -19,8 +19,10 @@ const BACKLOG_BYTES_MIN: u64 = 2 << 20;
 /// While a full sync paces the writers, no further client joins a batch of this size.
 const PACED_BATCH_BYTES: usize = 64 << 10;
 
-impl<F: Frontend> Writes<F::Client> for Service<F> {
-    fn make_room(&self, has_joined: bool) -> Result<(), NoRoom> {
+impl<F: Frontend> Service<F> {
+    /// [`Writes::make_room`] for the first command of a pipeline, or a batch that may be full.
+    #[inline(never)]
+    fn apply_batch_limits(&self, has_joined: bool) -> Result<(), NoRoom> {
         let bytes_max = || self.shard.admission.in_flight_request_bytes_max();
         let is_full = self.open_batch.borrow().is_full(bytes_max);
         if has_joined {
@@ -37,6 +39,16 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         let has_backlog = bytes > BACKLOG_BYTES_MIN
             && (bytes > bytes_max() || pending.script_bytes() > SCRIPT_BYTES_MAX);
         if has_backlog { Err(NoRoom::Backlog) } else { Ok(()) }
+    }
+}
+
+impl<F: Frontend> Writes<F::Client> for Service<F> {
+    fn make_room(&self, has_joined: bool) -> Result<(), NoRoom> {
+        // A small batch has room at any memory limit.
+        if has_joined && !self.open_batch.borrow().is_full(|| 0) {
+            return Ok(());
+        }
+        self.apply_batch_limits(has_joined)
     }
 
     fn admit(&self, request: &Request<'_>, request_bytes: usize, is_overdue: bool) -> Admission {

@@ -372,6 +372,8 @@ impl<C: Client, S> Batch<C, S> {
     }
 
     /// Copies the request to the payload or the pipelined reads, and adds its item.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every write")]
     fn encode_request(&mut self, request: &Request<'_>, kind: ItemKind) {
         if kind.is_logged() {
             self.select(request.db);
@@ -382,11 +384,18 @@ impl<C: Client, S> Batch<C, S> {
             out.extend_from_slice(bytes);
             self.spans.extend_from_slice(spans);
         } else {
-            encode_command(out, request.args.from(0));
-            self.spans.extend(parse_spans(&out[start..]));
+            Self::encode_arguments(request, out, &mut self.spans);
         }
         let command_and_db = (request.command_index, request.db);
         self.push_item(kind, command_and_db, request.prepared, (start, first_span));
+    }
+
+    /// Appends a request that was not received in RESP to `out`, and its arguments to `spans`.
+    #[cold]
+    fn encode_arguments(request: &Request<'_>, out: &mut Vec<u8>, spans: &mut Vec<Span>) {
+        let start = out.len();
+        encode_command(out, request.args.from(0));
+        spans.extend(parse_spans(&out[start..]));
     }
 
     fn push_item(
