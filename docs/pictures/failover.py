@@ -20,12 +20,12 @@ import time
 
 COLUMNS, LINE, LEFT = 96, 19, 16
 CLIENT_ROWS, OPERATOR_ROWS = 7, 8
-CLIENT = "while sleep 0.1; do redis-cli -c -p 7401 incr hits; done"
+CLIENT = "while sleep 0.1; do redis-cli -u redis://127.0.0.1:7608/1 incr hits; done"
 # (delay in seconds, command)
 OPERATOR = [
     (2.0, "kill -9 $LEADER     # the leader of shard A"),
-    (1.8, "cluster-cli check 127.0.0.1:7401"),
-    (2.0, "cluster-cli log events 127.0.0.1:7401 2>&1 | grep 'without a leader'"),
+    (1.8, "cluster-cli check 127.0.0.1:7408"),
+    (2.0, "cluster-cli log events 127.0.0.1:7408 2>&1 | grep 'without a leader'"),
 ]
 FINAL_PAUSE_SECONDS = 4.0
 STYLE = """text { font: 13px ui-monospace, 'SF Mono', Menlo, Consolas, 'DejaVu Sans Mono', monospace; fill: #18201e; white-space: pre }
