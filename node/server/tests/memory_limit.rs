@@ -51,7 +51,11 @@ fn noeviction_rejects_writes_with_oom() {
             .await;
         client.assert_reply("GET a", "$1\r\n1\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
-        client.assert_reply("GET a", OOM_REPLY).await;
+        client.assert_reply("GET a", "+QUEUED\r\n").await;
+        client.assert_reply("DEL none", "+QUEUED\r\n").await;
+        client.assert_reply("EXEC", "*2\r\n$1\r\n1\r\n:0\r\n").await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
+        client.assert_reply("SET a 2", OOM_REPLY).await;
         client.assert_reply("DISCARD", "+OK\r\n").await;
         // The OOM state reaches scripts through the log, slightly later, so that all replicas
         // agree.

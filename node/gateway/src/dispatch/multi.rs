@@ -77,9 +77,8 @@ impl Runner<'_> {
             _ if self.session.standalone().is_some() => Ok(()),
             _ if self.session.proxy().is_some() => self.check_engine_version(entry),
             _ => {
-                // Queuing any command takes memory.
-                let writes = kind == ItemKind::Write;
-                let access = Access { writes, reads: false, is_denyoom: true, has_scripts: false };
+                let access = Access::of(entry, kind == ItemKind::Write);
+                let access = Access { reads: false, has_scripts: false, ..access };
                 self.check::<false>(Subject::Command { entry, parsed, input }, access)
             }
         };
