@@ -35,6 +35,22 @@ async fn wait_for_script(server: &Server, expected: bool) {
 }
 
 #[test]
+fn client_that_closes_during_its_read_only_script_pops_nothing() {
+    with_node(QUICKLY_BUSY, |server| async move {
+        let mut other = Client::connect(&server).await;
+        other.assert_reply("RPUSH queue job", ":1\r\n").await;
+        let requests = [INFINITE_LOOP, b"BLPOP queue 0\r\n"].concat();
+        let mut worker = start_script(&server, &requests).await;
+        worker.shutdown_write().await;
+        other.assert_reply("PING", BUSY).await;
+        other.assert_reply("SCRIPT KILL", "+OK\r\n").await;
+        worker.expect(KILLED).await;
+        assert!(worker.read_to_end().await.starts_with("-TRYAGAIN "));
+        other.assert_reply("LLEN queue", ":1\r\n").await;
+    });
+}
+
+#[test]
 fn clients_get_busy_until_script_is_killed() {
     with_node(QUICKLY_BUSY, |server| async move {
         let mut other = Client::connect(&server).await;

@@ -94,7 +94,9 @@ fn commands_suspended_by_client_pause_are_dropped_when_their_client_closes() {
     let node = Node::start_gateway(&[]);
     let mut operator = Client::connect(node.address());
     assert_eq!(operator.call("RPUSH queue job; CLIENT PAUSE 1000000 WRITE"), "1; OK");
+    let with_backlog = format!("LLEN queue; LPOP queue{}", "; SET key value".repeat(150_000));
     for (pipeline, reply) in [
+        (with_backlog.as_str(), "1"),
         ("LLEN queue; LPOP queue", "1"),
         ("LLEN queue; BLPOP queue 0", "1"),
         ("MULTI; BLPOP queue 0; EXEC", "OK"),

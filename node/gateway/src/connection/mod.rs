@@ -39,6 +39,7 @@ use tokio::time::{Instant, Sleep, sleep};
 pub use self::listeners::{ListenError, Listener, Listeners};
 pub use self::unix_socket::UnixSocket;
 use crate::clients::OUTPUT_PAUSE_BYTES;
+use crate::clients::parking::Pause;
 use crate::dispatch::{Progress, process_input};
 use crate::forwarding;
 use crate::gateway::Gateway;
@@ -304,15 +305,15 @@ impl Connection<'_> {
                 forwarding::advance(gateway, session);
                 return Poll::Ready(());
             }
+            ConnectionState::Paused if gateway.parked.current_pause() != Pause::Off => {
+                // As in Redis, a client that `CLIENT PAUSE` suspends is treated as blocked.
+                ready!(self.poll_eof_or_disconnect(cx));
+                session.transport.close_after_reply();
+                return Poll::Ready(());
+            }
             ConnectionState::Leader | ConnectionState::Paused | ConnectionState::Script => {
                 ready!(self.poll_eof(cx, READ_AHEAD_BYTES));
                 session.may_have_left.set(true);
-                if session.state() == ConnectionState::Paused
-                    && gateway.parked.is_client_paused(/* pauses_as_write */ true)
-                {
-                    session.transport.close_after_reply();
-                    return Poll::Ready(());
-                }
             }
             _ => {}
         }

@@ -88,6 +88,7 @@ impl Runner<'_> {
                     return Ok(());
                 }
             };
+            session.waits.has_slow_response.set(true);
             if !reply.is_empty() {
                 gateway.clients.push(&session, |output| output.raw(&reply));
             }
