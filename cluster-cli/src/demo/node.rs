@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File},
+    os::unix::process::ExitStatusExt,
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
@@ -21,7 +22,7 @@ use crate::{
 };
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
-/// A process that exits this soon after starting is not restarted, because it would fail again.
+/// A process that fails this soon after starting is not restarted, because it would fail again.
 const MIN_UPTIME: Duration = Duration::from_secs(3);
 const RESTART_DELAY: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -163,10 +164,11 @@ impl Process {
     pub async fn keep_alive(&mut self) {
         while let Some(child) = &mut self.child {
             let result = child.wait().await;
+            let signal = result.as_ref().ok().and_then(ExitStatusExt::signal);
             let exit_status =
                 result.map_or_else(|error| error.to_string(), |status| status.to_string());
             self.child = None;
-            if self.started_at.elapsed() < MIN_UPTIME {
+            if self.started_at.elapsed() < MIN_UPTIME && signal != Some(Signal::KILL.as_raw()) {
                 let reason = self.last_log_line();
                 eprint_line(format_args!(
                     "{} exited immediately ({exit_status}): {reason}; not restarting it",
