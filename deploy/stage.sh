@@ -37,6 +37,8 @@ done
 man=$stage/share/man
 mkdir -p "$man/man1" "$man/man8"
 "$cli" man "$man/man1" >/dev/null
+# clap has no version for the footer of a subcommand's page.
+sed -Ei "/^\.TH /s/\".*\"/\"cluster-cli $version\"/" "$man"/man1/cluster-cli-*.1
 {
     echo ".TH quoris-node 8 \"\" \"quoris $version\""
     printf '.SH NAME\nquoris-node \\- a node of a Redis-compatible cluster\n.SH DESCRIPTION\n.nf\n'

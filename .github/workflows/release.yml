@@ -92,6 +92,7 @@ jobs:
           awk -v version="${GITHUB_REF_NAME#v}" \
               '/^## / { gsub(/[][]/, ""); selected = ($2 == version); next } selected' CHANGELOG.md >notes.md
           test -s notes.md
+          sed -Ei "s|\]\(([^):]+)\)|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/\1)|g" notes.md
       - name: Push the image
         run: |
           version=${GITHUB_REF_NAME#v}
