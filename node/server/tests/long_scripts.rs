@@ -41,6 +41,7 @@ fn client_that_closes_during_its_read_only_script_pops_nothing() {
         other.assert_reply("RPUSH queue job", ":1\r\n").await;
         let requests = [INFINITE_LOOP, b"BLPOP queue 0\r\n"].concat();
         let mut worker = start_script(&server, &requests).await;
+        tokio::time::sleep(server.gateway.cluster.peers.timing().election_max).await;
         worker.shutdown_write().await;
         other.assert_reply("PING", BUSY).await;
         other.assert_reply("SCRIPT KILL", "+OK\r\n").await;

@@ -88,7 +88,7 @@ impl Runner<'_> {
                     return Ok(());
                 }
             };
-            session.waits.has_slow_response.set(true);
+            session.waits.has_slow_response.set(gateway.is_slow_response(now));
             if !reply.is_empty() {
                 gateway.clients.push(&session, |output| output.raw(&reply));
             }

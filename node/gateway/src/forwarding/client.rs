@@ -43,7 +43,7 @@ pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
         gateway.client_held.notify_one();
     }
     let enter = |state| session.state.replace(state) != state;
-    let is_slow = |start: Instant| start.elapsed() > gateway.cluster.peers.timing().election_max;
+    let is_slow = |start: Instant| gateway.is_slow_response(start);
     match client.status() {
         Status::Idle if started_at.is_some_and(is_slow) => {
             session.waits.has_slow_response.set(true);

@@ -479,6 +479,11 @@ impl Gateway {
         })
     }
 
+    /// Whether a client may have timed out on a request that started at `start` and completes now.
+    pub(crate) fn is_slow_response(&self, start: Instant) -> bool {
+        start.elapsed() > self.cluster.peers.timing().election_max
+    }
+
     /// Ends the streams of all gateways, which then look for the leader again.
     pub(crate) fn close_inbound_streams(&self) {
         self.inbound_streams.borrow().values().for_each(|stream| stream.borrow_mut().close());

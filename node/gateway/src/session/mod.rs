@@ -185,8 +185,8 @@ pub(crate) struct Waits {
     /// An entry that advances the shard's replicated clock was committed for this connection, so
     /// its next reads need no [`ConnectionState::Expiry`].
     pub(crate) time_committed: Cell<bool>,
-    /// Its forwarded commands took longer than the node timeout, or its read-only script longer than
-    /// a time slice. Its connection has yet to check whether the client has closed in the meantime.
+    /// Its forwarded commands or its read-only script took longer than the node timeout, and its
+    /// connection has yet to check whether the client has closed in the meantime.
     pub(crate) has_slow_response: Cell<bool>,
     /// The size and the node of the longest queue to which its latest input has published.
     pub(crate) longest_relay_queue: Cell<Option<(usize, RaftId)>>,
