@@ -174,6 +174,8 @@ fn full_restart_keeps_the_slots_and_the_configured_policy() {
     cluster.wait_until_healthy();
     assert_eq!(call_leader(&cluster, "key", "SET key 2 NX"), "OK");
     assert_eq!(cluster.leader_of("key"), 1 - source);
+    // Until the other shard serves too, it cancels its migrations. This key is in slot 15495.
+    assert_eq!(call_leader(&cluster, "a", "DEL a"), "0");
     start_migration(&cluster, "12000 13000", source);
     wait::until("the key is back", || (key_count(&cluster.nodes[source])? == 1).then_some(()));
     let memory = query_text(cluster.nodes[source].address(), "INFO memory");
