@@ -20,7 +20,7 @@ import time
 
 COLUMNS, LINE, LEFT = 96, 19, 16
 CLIENT_ROWS, OPERATOR_ROWS = 7, 8
-CLIENT = "while sleep 0.1; do redis-cli -u redis://127.0.0.1:7608/1 incr hits; done"
+CLIENT = "while sleep 0.1; do redis-cli -u redis://127.0.0.1:7608 incr hits; done"
 # (delay in seconds, command)
 OPERATOR = [
     (2.0, "kill -9 $LEADER     # the leader of shard A"),
