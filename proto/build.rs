@@ -1,13 +1,14 @@
 //! Compiles the `.proto` files in pure Rust, so that building does not require `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    const FILES: [&str; 6] = [
+    const FILES: [&str; 7] = [
         "proto/raft.proto",
         "proto/admin.proto",
         "proto/pubsub.proto",
         "proto/migration.proto",
         "proto/forwarding.proto",
         "proto/gateway.proto",
+        "proto/transactions.proto",
     ];
     for file in FILES {
         println!("cargo::rerun-if-changed={file}");

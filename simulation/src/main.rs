@@ -40,6 +40,9 @@ struct Options {
     /// Number of shards [default: set by the fault profile]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     shards: Option<u8>,
+    /// Use transactions across shards in every run whose profile allows them
+    #[arg(long)]
+    across_shards: bool,
     /// Run only this workload [default: several, chosen by the seed]
     #[arg(long)]
     workload: Option<Workload>,
@@ -207,6 +210,7 @@ fn scenario(options: &Options, seed: u64) -> Scenario {
         seed,
         profile: options.profile,
         shards: options.shards.map(usize::from),
+        spans_shards: options.across_shards,
         workload: options.workload,
         skipped_faults: options.skip.clone(),
         fsync_works: !options.lying_disks,

@@ -469,6 +469,12 @@ impl FaultProfile {
         pick_weighted(rng, self.events())(rng, spec)
     }
 
+    /// Whether its workloads may use transactions across shards. Lost state can tear those, and a
+    /// Redis replica follows one shard.
+    pub(crate) fn spans_shards(self) -> bool {
+        !matches!(self, Self::Disasters | Self::DataLoss | Self::RedisReplica)
+    }
+
     /// Draws `count` workloads whose invariants hold under this profile, and adds those that the
     /// profile is aimed at.
     pub(crate) fn random_workloads(

@@ -13,6 +13,7 @@ use crate::history::{History, Operation};
 use crate::invariants::follower_catch_up::FollowerCatchUp;
 use crate::invariants::slot_ownership::SlotOwnership;
 use crate::invariants::{cluster_version, liveness, redis_replication, replica_equality, restore};
+use crate::machine::START_TIME_MS;
 use crate::nodes::Nodes;
 use crate::profile::{ClusterSpec, FaultProfile};
 use crate::random::Random;
@@ -27,7 +28,11 @@ const CLIENTS_PER_WORKLOAD: usize = 2;
 const GATEWAY_PERCENT: u64 = 40;
 /// How many of the runs with a standalone port also change settings.
 const SETTINGS_PERCENT: u64 = 30;
+/// How many of the runs with a standalone port get several shards, whatever their profile.
+const SEVERAL_SHARDS_PERCENT: u64 = 35;
 const FAULTS_PER_RUN: usize = 5;
+/// The number of points in time to which the accounts of the bank are restored.
+const RESTORES_PER_RUN: usize = 12;
 /// The simulated time within which each step of the bootstrap and of the recovery must finish.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The simulated time for which the workloads continue after recovery.
@@ -44,6 +49,8 @@ pub struct Scenario {
     pub profile: Option<FaultProfile>,
     /// The number of shards; `None` lets the profile choose.
     pub shards: Option<usize>,
+    /// Whether to use transactions across shards, if the profile allows it. Otherwise the seed decides.
+    pub spans_shards: bool,
     /// A single workload to run; `None` lets the seed choose several.
     pub workload: Option<Workload>,
     /// The numbers of the faults to leave out; see [`Scenario::faults`]. The others keep their
@@ -83,6 +90,7 @@ impl Scenario {
             seed,
             profile: None,
             shards: None,
+            spans_shards: false,
             workload: None,
             skipped_faults: Vec::new(),
             fsync_works: true,
@@ -142,7 +150,7 @@ impl Scenario {
         let random_profile = FaultProfile::pick_random(&mut rng.fork(1));
         let profile = self.profile.unwrap_or(random_profile);
         let mut spec = profile.random_spec(&mut rng.fork(2));
-        spec.shards = self.shards.unwrap_or(spec.shards);
+
         // Only this workload has keys that colocation rules apply to.
         let only_workload = self
             .workload
@@ -151,9 +159,17 @@ impl Scenario {
             rng.fork(5),
             matches!(only_workload, Some(Workload::ExactlyOnce | Workload::Settings)),
         );
-        if is_required || gateway_rng.percent(GATEWAY_PERCENT) {
+        if is_required || self.spans_shards || gateway_rng.percent(GATEWAY_PERCENT) {
             spec.standalone_timeout_ms = Some(*gateway_rng.choose(&[700, 10_000, 10_000]));
+            let mut shards_rng = gateway_rng.fork(1);
+            if spec.shards == 1
+                && profile.spans_shards()
+                && (self.spans_shards || shards_rng.percent(SEVERAL_SHARDS_PERCENT))
+            {
+                spec.shards = 2;
+            }
         }
+        spec.shards = self.shards.unwrap_or(spec.shards);
         let schedule = faults::random_schedule(&mut rng.fork(3), (profile, spec), FAULTS_PER_RUN);
         let mut random_workloads =
             profile.random_workloads(&mut rng.fork(4), spec, WORKLOADS_PER_RUN);
@@ -380,6 +396,12 @@ impl Run<'_> {
 
     /// Compares the replicas with each other, the topology, the backups and the archive.
     fn check_final_state(&mut self) -> Result<(), String> {
+        self.step_until("no part or decision of a transaction is left", |run| {
+            run.harness
+                .nodes
+                .members()
+                .all(|(_, node)| node.gateway.service.unresolved().is_empty())
+        })?;
         let replicas = loop {
             self.step_until("the nodes of each shard have applied the same index", |run| {
                 run.harness.nodes.are_caught_up()
@@ -403,7 +425,19 @@ impl Run<'_> {
         self.step_until("the log is archived", |_| {
             archived.iter().all(|replica| restore::is_archived(&disk, replica))
         })?;
+        if self.spans_shards() && self.workloads.contains(&Workload::Bank) && !archived.is_empty() {
+            let elapsed_ms = self.harness.sim.elapsed().as_millis() as u64;
+            let times_ms =
+                (0..RESTORES_PER_RUN).map(|_| START_TIME_MS + self.rng.below(elapsed_ms));
+            restore::check_totals(&disk, &backups[0], archived, times_ms)?;
+        }
         restore::check(&disk, &backups, archived)
+    }
+
+    fn spans_shards(&self) -> bool {
+        self.spec.standalone_timeout_ms.is_some()
+            && self.spec.shards > 1
+            && self.profile.spans_shards()
     }
 
     fn new_client_context(&mut self, client: usize) -> Context {
@@ -412,7 +446,9 @@ impl Run<'_> {
             client: client as u32,
             nodes: self.harness.nodes.seeds(),
             // Other clients keep using the cluster port, so that both kinds share batches.
-            uses_gateway: self.spec.standalone_timeout_ms.is_some() && client % 4 != 3,
+            uses_gateway: self.spec.standalone_timeout_ms.is_some() && client % 4 != 3
+                || self.spans_shards(),
+            spans_shards: self.spans_shards(),
             standalone_timeout_ms: self.spec.standalone_timeout_ms,
             has_several_shards: self.spec.shards > 1,
             machines: self.harness.nodes.machines(),

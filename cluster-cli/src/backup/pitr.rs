@@ -65,6 +65,8 @@ struct ReplayReport {
     transitions: Vec<Transition>,
     staged_later: Vec<String>,
     config: Option<Vec<u8>>,
+    prepared: Vec<u64>,
+    decided: Vec<u64>,
 }
 
 /// A log entry that changed the migration state of slots.
@@ -178,7 +180,7 @@ impl Recovery<'_> {
         let (mut sources, histories) = loop {
             for shard in shards.iter_mut().filter(|shard| shard.report.is_none()) {
                 progress.step(format!("replaying the log of shard {}", shard.id));
-                shard.report = Some(self.replay(shard, None).await?);
+                shard.report = Some(self.replay(shard, None, &[]).await?);
             }
             let histories = self.build_histories(&mut shards)?;
             let sources = resolve_sources(&histories);
@@ -207,10 +209,12 @@ impl Recovery<'_> {
         for source in sources.iter().flatten().copied().collect::<BTreeSet<SlotSource>>() {
             let shard = &shards[source.shard];
             let report = shard.replayed();
-            let path = if source.index == report.index {
+            let is_decided = |id: &u64| shards.iter().any(|it| it.replayed().decided.contains(id));
+            let commits: Vec<_> = report.prepared.iter().copied().filter(is_decided).collect();
+            let path = if source.index == report.index && commits.is_empty() {
                 report.file.clone()
             } else {
-                self.replay_to(shard, source.index).await?
+                self.replay_to(shard, source.index, &commits).await?
             };
             let preamble = SnapshotFile::open(&RealDisk, &path).and_then(|file| file.preamble());
             let preamble = preamble.map_err(CliError::aborted)?;
@@ -391,8 +395,13 @@ impl Recovery<'_> {
     }
 
     /// Replays the shard up to exactly `index`, and returns the path of the resulting snapshot.
-    async fn replay_to(&self, shard: &ArchivedShard, index: LogIndex) -> CliResult<PathBuf> {
-        let report = self.replay(shard, Some(index)).await?;
+    async fn replay_to(
+        &self,
+        shard: &ArchivedShard,
+        index: LogIndex,
+        commits: &[u64],
+    ) -> CliResult<PathBuf> {
+        let report = self.replay(shard, Some(index), commits).await?;
         if report.index != index {
             return Err(CliError::file(
                 shard.archive.dir(),
@@ -403,10 +412,12 @@ impl Recovery<'_> {
     }
 
     /// Runs `quoris-node --replay` up to the target time, or up to `last_index` if it is given.
+    /// It then executes the prepared parts of the transactions in `commits`.
     async fn replay(
         &self,
         shard: &ArchivedShard,
         last_index: Option<LogIndex>,
+        commits: &[u64],
     ) -> CliResult<ReplayReport> {
         let ShardFile { file, taken_ms, .. } =
             &self.backup.manifest.shards[shard.manifest_position.unwrap_or(0)];
@@ -416,9 +427,10 @@ impl Recovery<'_> {
             .arg("--replay")
             .args([&self.backup.dir.join(file), self.archive])
             .arg(until_ms.to_string())
-            .arg(self.scratch.path().join(&shard.id))
+            .arg(self.scratch.path().join(format!("{}-{}", shard.id, commits.len())))
             .args(shard.manifest_position.is_none().then(|| format!("shard={}", shard.id)))
             .args(last_index.map(|index| format!("index={index}")))
+            .args(commits.iter().map(|id| format!("commit={id}")))
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .output();

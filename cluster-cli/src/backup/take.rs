@@ -6,12 +6,16 @@
 //! not cover every slot exactly once, because a migration finished in between, the backup starts
 //! over.
 //!
+//! Transactions across shards that write are paused while the snapshots start. Each leader reports
+//! how many parts its shard has logged, once none is unfinished. If every snapshot has the same
+//! count, no transaction is torn. Otherwise the backup starts over, with a longer pause.
+//!
 //! With `--partial`, a shard that cannot confirm its offset is saved from its most up-to-date
 //! reachable member or left out, and the manifest lists its slots as [`Partial`].
 
 use std::{
     cmp::Reverse,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, DirBuilder},
     io::Write,
     os::unix::fs::DirBuilderExt as _,
@@ -21,6 +25,7 @@ use std::{
 
 use futures::future::join_all;
 use quoris_resp::Reply;
+use quoris_types::version::TRANSACTIONS;
 use quoris_types::{CRC64, LogIndex, Term};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -51,6 +56,9 @@ use crate::{
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const ATTEMPTS_MIN: u32 = 3;
 
+/// For how many milliseconds successive attempts pause the transactions across shards.
+const PAUSES_MS: [u32; 3] = [200, 1000, 4000];
+
 /// How long a shard may take to write its snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_hours(1);
 
@@ -63,6 +71,8 @@ pub struct RemoteSnapshot {
     /// The cluster ID.
     cluster_id: String,
     config: ClusterConfig,
+    /// Absent before cluster version 2.
+    transaction_parts: Option<i64>,
     /// The snapshot's manifest entry.
     pub file: ShardFile,
 }
@@ -144,7 +154,9 @@ pub async fn take_backup(
     let (mut attempts, mut first_failure, mut backoff) = (0, None, retry::backoff());
     let (manifest, config) = loop {
         let mut created = Vec::new();
-        let attempt = try_backup(&status, dir, connector, tolerance, &mut created, progress);
+        let pause_ms = PAUSES_MS[(attempts as usize).min(PAUSES_MS.len() - 1)];
+        let attempt =
+            try_backup(&status, dir, connector, tolerance, pause_ms, &mut created, progress);
         let failure = match attempt.await {
             Ok(backup) => break backup,
             Err(failure) => failure,
@@ -190,11 +202,13 @@ async fn try_backup(
     dir: &Path,
     connector: &Connector,
     tolerance: Tolerance,
+    pause_ms: u32,
     created: &mut Vec<String>,
     progress: &mut Progress,
 ) -> CliResult<(Manifest, Vec<u8>)> {
     let shards = &status.view.shards;
     progress.step(format!("taking snapshots of {}", pluralize(shards.len() as u64, "shard")));
+    let mut part_counts = pause_transactions(status, pause_ms, connector).await;
     let results =
         join_all(shards.iter().map(|shard| take_snapshot(status, shard, connector))).await;
     let (mut snapshots, mut partial, mut unconfirmed) =
@@ -215,6 +229,16 @@ async fn try_backup(
                     snapshots.push(snapshot);
                 }
             }
+        }
+    }
+    // A partial backup can tear the transactions of its unavailable shards in any case.
+    for snapshot in snapshots.iter().filter(|_| unconfirmed.is_empty()) {
+        let expected = part_counts.remove(&snapshot.file.shard).transpose()?;
+        if expected.is_some_and(|it| it.as_integer() != snapshot.transaction_parts) {
+            return Err(CliError::unfinished(format!(
+                "transactions across shards resumed before {} began its snapshot",
+                snapshot.file.node
+            )));
         }
     }
     let Some(cluster_id) = snapshots.first().map(|snapshot| snapshot.cluster_id.clone()) else {
@@ -274,6 +298,31 @@ async fn try_backup(
     Ok((Manifest::new(cluster_id, files.collect(), &config, partial), config))
 }
 
+/// Returns the part count of each shard by its ID, or nothing if no transaction can span shards.
+async fn pause_transactions(
+    status: &ClusterStatus,
+    pause_ms: u32,
+    connector: &Connector,
+) -> BTreeMap<String, CliResult<Reply>> {
+    let (shards, pause_ms) = (&status.view.shards, pause_ms.to_string());
+    let pause = async |shard: &Shard| {
+        let mut leader = Connection::open(&leader_of(shard)?.endpoint(), connector).await?;
+        leader.call(&["CLUSTER", "BACKUPPAUSE", &pause_ms]).await
+    };
+    let is_needed = shards.len() > 1 && status.cluster_version() >= Some(TRANSACTIONS);
+    let counts = join_all(shards.iter().filter(|_| is_needed).map(pause)).await;
+    shards.iter().map(|shard| shard.id.clone()).zip(counts).collect()
+}
+
+fn leader_of(shard: &Shard) -> CliResult<&Member> {
+    shard.leader().ok_or_else(|| {
+        let slots = format_slots(&shard.slots);
+        CliError::aborted(format!(
+            "the shard with slots {slots} has no leader; see `cluster-cli check`"
+        ))
+    })
+}
+
 /// Runs `backup verify`: checks the checksums and that the backup covers every slot.
 async fn verify(args: &VerifyBackup) -> CliResult {
     let mut progress = Progress::new(args.output.json);
@@ -324,12 +373,7 @@ pub async fn take_snapshot(
     shard: &Shard,
     connector: &Connector,
 ) -> CliResult<RemoteSnapshot> {
-    let leader = shard.leader().ok_or_else(|| {
-        let slots = format_slots(&shard.slots);
-        CliError::aborted(format!(
-            "the shard with slots {slots} has no leader; see `cluster-cli check`"
-        ))
-    })?;
+    let leader = leader_of(shard)?;
     let mut node = Connection::open(&leader.endpoint(), connector).await?;
     let info = node.call(&["CLUSTER", "BACKUPINFO"]).await?;
     let offset = info.field("offset").and_then(Reply::as_integer);
@@ -406,7 +450,14 @@ async fn take_snapshot_on(
     let (cluster_id, file) = parse(&reply).ok_or_else(|| {
         CliError::aborted(format!("{address} sent a malformed reply to CLUSTER BACKUP"))
     })?;
-    Ok(RemoteSnapshot { connection: node, cluster_id, config: ClusterConfig::default(), file })
+    let transaction_parts = reply.field("transaction-parts").and_then(Reply::as_integer);
+    Ok(RemoteSnapshot {
+        connection: node,
+        cluster_id,
+        transaction_parts,
+        config: ClusterConfig::default(),
+        file,
+    })
 }
 
 /// Downloads a snapshot into `out` and verifies its checksum.

@@ -109,7 +109,8 @@ fn print_instructions(args: &Demo, addresses: &[Address], formed: Formed) {
     let node = printed_node(addresses, args);
     let Ports { admin, standalone } = other_ports(node, args);
     let host = &node.host;
-    print_line(format_args!("  any Redis client: redis://{host}:{standalone}/{COLOCATED_DB}"));
+    print_line(format_args!("  any Redis client: redis://{host}:{standalone}"));
+    print_line(format_args!("  on one shard:     redis://{host}:{standalone}/{COLOCATED_DB}"));
     print_line(format_args!("  cluster clients: redis-cli -c -h {host} -p {}", node.port));
     print_line(format_args!("  dashboard: http://{host}:{admin}/"));
     // Use the invoked path, so that the line can be copied.

@@ -153,7 +153,7 @@ fn plan_colocation(
     }
     for (db, (requests, command)) in &by_db {
         let seen = format!(
-            "standalone clients have sent {} with keys of different slots in database {db}, such \
+            "standalone clients have sent {} that cannot run across shards in database {db}, such \
              as {command}",
             pluralize(*requests, "request")
         );

@@ -76,7 +76,7 @@ pub use apply::script_stats::ScriptingStats;
 pub use apply::script_transfer::SentScripts;
 pub use apply::speculation::SpeculativeEntry;
 pub use apply::steps::{EntrySource, Step};
-pub use apply::{blocking_reads, inspect, sessions, snapshot};
+pub use apply::{blocking_reads, inspect, sessions, snapshot, transactions};
 pub use command::context::{LookupStats, ReadCx, ScriptCx, WriteCx};
 pub use command::effects::{Effects, Interests};
 pub use command::propagation::{ReplicationBuffer, ReplicationStream, ResyncStatus};

@@ -50,6 +50,9 @@
 //! flight together. A request in doubt is settled by the shard that it was sent to, so sessions do not
 //! migrate with slots.
 //!
+//! A request with keys on several shards, or a pipeline that changes shard often, runs as a
+//! [transaction](quoris_transactions) instead. Its steps share the streams and the sessions.
+//!
 //! # Timeouts
 //!
 //! If no leader serves a command within `standalone-timeout`, it gets an error that tells whether it

@@ -16,12 +16,13 @@ use quoris_proto::forwarding::leader_message::Body;
 use quoris_resp::{Protocol, encode_command, split_reply};
 use quoris_shard_api::{UnblockReason, parse_spans};
 use quoris_topology::{Address, Change, ClusterId, NodeId, Plan, PlanOptions, ShardId, Topology};
+use quoris_transactions::coordinator::Options;
 use quoris_types::Term;
 use tokio::time::Instant;
 
 use crate::channel::Message as _;
 use crate::gateway::{
-    Client, Effect, Environment, Event, Forwarder, Route, Split, Target, UnitKind, WatchedSlot,
+    Client, Effect, Environment, Event, Forwarder, Route, Split, Target, UnitKind,
 };
 use crate::{Link, Reassembly, StreamError, leader};
 
@@ -49,17 +50,28 @@ impl Environment for Node {
         None
     }
 
-    fn route(&self, _: &Forwarder, command: &[u8], db: u16, _: Option<WatchedSlot>) -> Route {
+    fn route(&self, _: &Forwarder, command: &[u8], db: u16, _: &[ShardId]) -> Route {
         let target = Target { shard: self.shard_of(command, db).unwrap(), needs_ownership: false };
-        let split =
-            Split::by_key(&words(command)[0], &Args::new(command, &parse_spans(command)), true);
-        split.map_or(Route::Shard(target, None), |split| Route::Split(Box::new(split)))
+        let split = Split::by_key(&words(command)[0], &Args::new(command, &parse_spans(command)));
+        split.map_or(Route::Shard(target), |split| Route::Split(Box::new(split)))
     }
 
     fn shard_of(&self, command: &[u8], _: u16) -> Option<ShardId> {
         self.topology.shard_of(Slot::of_key(words(command)[1].as_bytes())).map(|shard| shard.id)
     }
 
+    fn has_transactions(&self) -> bool {
+        false
+    }
+    fn cross_slot_error(&self, _: &[u8], _: u16) -> CommandError {
+        unreachable!()
+    }
+    fn too_large_error(&self, _: &[u8], _: u16) -> CommandError {
+        unreachable!()
+    }
+    fn transaction_options(&self, _: bool) -> Options {
+        unreachable!()
+    }
     fn may_reorder(&self) -> bool {
         true
     }
@@ -153,7 +165,7 @@ impl Cluster {
         let mut topology = Topology::unformed();
         topology.apply(Change::form(&Plan::new(nodes, options).unwrap()));
         let mut cluster = Cluster {
-            forwarder: Forwarder::new(topology.shards()[0].id),
+            forwarder: Forwarder::new(topology.shards()[0].id, 0),
             node: Node { topology, now: Instant::now() },
             clients: (1..=3).map(|id| (id, (Client::new(id), Vec::new()))).collect(),
             leaders: Vec::new(),

@@ -27,6 +27,7 @@
 
 extern crate alloc;
 
+pub mod encoded;
 pub mod glob;
 mod number;
 mod reply;

@@ -1,8 +1,8 @@
-//! `quoris-node --replay BACKUP ARCHIVE UNTIL DIRECTORY [shard=ID] [index=N]`: point-in-time
-//! recovery of one shard.
+//! `quoris-node --replay BACKUP ARCHIVE UNTIL DIRECTORY [shard=ID] [index=N] [commit=ID ...]`:
+//! point-in-time recovery of one shard.
 //!
 //! Applies the [archived](quoris_storage::Archive) log to a backup file exactly as a replica would,
-//! and writes the result as a snapshot. The replay stops at the first entry with a timestamp after
+//! and writes the result as a snapshot. The replay stops at the first entry with a causal time after
 //! `UNTIL` (the target time), at the end of the archive, or at the first missing or damaged entry.
 //! It only reports where and why it stopped: `cluster-cli restore` combines the reports of all
 //! shards and decides whether they cover every slot.
@@ -14,6 +14,7 @@ use anyhow::{Context as _, bail, ensure};
 use quoris_commands::host_scripts;
 use quoris_engine::effects::Effect;
 use quoris_engine::snapshot::Loader;
+use quoris_engine::transactions::{self, TransactionId};
 use quoris_engine::{Engine, Interests, PayloadError, Stamp};
 use quoris_shard::{ENGINE_VERSION, empty_engine};
 use quoris_storage::{
@@ -48,6 +49,8 @@ pub struct Replay {
     pub new_shard: Option<String>,
     /// Entries after this index are not applied.
     pub last_index: Option<LogIndex>,
+    /// The prepared parts to execute at the end, because their homes have decided them by then.
+    pub commits: Vec<TransactionId>,
 }
 
 /// The report of a replay, printed as JSON.
@@ -73,6 +76,9 @@ pub struct ReplayReport {
     pub staged_later: Vec<String>,
     /// The last record of users and settings among the applied entries.
     pub config: Option<Vec<u8>>,
+    /// The transactions across shards of which the result has a prepared part, and the decision.
+    pub prepared: Vec<TransactionId>,
+    pub decided: Vec<TransactionId>,
 }
 
 /// The slot states after an entry.
@@ -91,16 +97,17 @@ impl Replay {
     pub(crate) fn parse(args: &[String]) -> Option<Replay> {
         let [backup, archive, until_ms, output_dir, options @ ..] = args else { return None };
         let [backup, archive, output_dir] = [backup, archive, output_dir].map(PathBuf::from);
-        let (mut new_shard, mut last_index) = (None, None);
+        let (mut new_shard, mut last_index, mut commits) = (None, None, Vec::new());
         for option in options {
             match option.split_once('=')? {
                 ("shard", id) => new_shard = Some(id.to_owned()),
+                ("commit", id) => commits.push(id.parse().ok()?),
                 ("index", index) => last_index = Some(index.parse().ok()?),
                 _ => return None,
             }
         }
         let until_ms = until_ms.parse().ok()?;
-        Some(Replay { backup, archive, until_ms, output_dir, new_shard, last_index })
+        Some(Replay { backup, archive, until_ms, output_dir, new_shard, last_index, commits })
     }
 
     /// Runs the replay, with the whole state of the shard in memory.
@@ -131,6 +138,9 @@ impl Replay {
         if report.next_ms.is_none() {
             report.error = result.err().map(|error| format!("{error:#}"));
         }
+        self.commits.iter().for_each(|id| state.commit(*id));
+        report.prepared = state.engine.transactions().prepared().keys().copied().collect();
+        report.decided = state.engine.transactions().decisions().keys().copied().collect();
         let snapshots = Snapshots::open(Arc::clone(disk), &self.output_dir, &state.meta.group)?;
         let file = state.save(&snapshots)?.path().to_owned();
         Ok(ReplayReport { file, index: state.meta.index, time_ms: state.time_ms(), ..report })
@@ -206,8 +216,9 @@ impl Replay {
         // Continuity comes first: an entry after a gap says nothing about the target time.
         ensure!(index == next, "entries {next} to {} are missing", index - 1);
         if record.kind == RecordKind::Batch {
-            if stamp.now_ms > self.until_ms {
-                report.next_ms = Some(stamp.now_ms);
+            let causal_time_ms = stamp.now_ms.max(transactions::Record::time_of(&record.payload));
+            if causal_time_ms > self.until_ms {
+                report.next_ms = Some(causal_time_ms);
                 report.staged_later.extend(staged_attempt(&record.payload));
                 return Ok(());
             }
@@ -272,7 +283,15 @@ impl ReplayState {
     }
 
     fn time_ms(&self) -> u64 {
-        self.engine.last_stamp().now_ms
+        self.engine.causal_time_ms()
+    }
+
+    fn commit(&mut self, id: TransactionId) {
+        let (mut payload, stamp) = (Vec::new(), self.engine.last_stamp());
+        transactions::Record::Commit(id).encode(&mut payload);
+        let mut entry = self.engine.begin_entry(stamp, Interests::default());
+        entry.run_payload(&payload).expect("the engine has encoded it");
+        entry.finish();
     }
 
     /// Applies a batch, and returns whether it changed the state of slots.

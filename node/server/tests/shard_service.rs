@@ -93,7 +93,7 @@ struct TestNode {
     /// If set, the data exceeds this limit whatever is evicted.
     memory_limit: Cell<Option<MemoryLimit>>,
     /// The events of the keyspace notifications that were published.
-    notifications: RefCell<Vec<&'static str>>,
+    notifications: RefCell<Vec<String>>,
 }
 
 impl Frontend for TestNode {
@@ -127,7 +127,7 @@ impl Frontend for TestNode {
 
     fn publish_effect(&self, effect: &Effect, _: bool) {
         if let Effect::Notify { event, .. } = effect {
-            self.notifications.borrow_mut().push(event);
+            self.notifications.borrow_mut().push(event.to_string());
         }
     }
 

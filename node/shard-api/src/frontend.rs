@@ -7,6 +7,9 @@ use quoris_engine::effects::Effect;
 use quoris_engine::scripting::Caller;
 use quoris_engine::{Args, CommandError, Interests, ReadParams, Result, Slot};
 use quoris_resp::Protocol;
+use quoris_transactions::TransactionId;
+use quoris_transactions::locks::LockId;
+use quoris_transactions::participant::{Origin, StepReply};
 use quoris_types::{LogIndex, RaftId};
 use tokio::time::Instant;
 
@@ -188,6 +191,18 @@ pub trait Frontend: 'static {
     fn on_client_event(&self, client: &Rc<Self::Client>, event: ClientEvent);
 
     fn on_event(&self, event: ShardEvent);
+
+    /// Has a client that is [queued for locks](crate::Transactions::lock) ask again. Returns false if
+    /// it no longer waits for them.
+    fn on_locks_available(&self, _: ClientId) -> bool {
+        false
+    }
+
+    /// Sends the reply to a step, if its stream is still open.
+    fn on_step_reply(&self, _: Origin, _: TransactionId, _: StepReply) {}
+
+    /// Tells a gateway that a key to which it has subscribed may have changed.
+    fn on_key_changed(&self, _: Origin, _: LockId) {}
 
     /// Receives an entry's part of the stream for Redis replicas. Called for every entry.
     fn replicate(&self, stream_bytes: &[u8]);

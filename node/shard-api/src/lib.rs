@@ -39,7 +39,8 @@ pub use self::frontend::{
 pub use self::request::{ForwardedRequest, ItemKind, Request, is_null_reply, parse_spans};
 pub use self::service::{
     Admission, BlockedRequest, Blocking, BlockingStats, FiberResult, KeyCheck, LeaderState,
-    Leadership, Memory, NoRoom, Reads, ReplicaState, RunningScript, Scripts, ServiceState,
-    Sessions, ShardService, StopScriptError, WatchStatus, Watches, Writes,
+    Leadership, LockSubject, Memory, NoRoom, Reads, ReplicaState, RunningScript, Scripts,
+    ServiceState, Sessions, ShardService, StopScriptError, Transactions, Unresolved, WatchStatus,
+    Watches, Writes,
 };
 pub use self::transaction::{Condition, Predicate, Transaction};

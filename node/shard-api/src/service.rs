@@ -10,10 +10,16 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use quoris_engine::keyspace::Placement;
 use quoris_engine::sessions::{SessionChange, SessionTable};
+use quoris_engine::transactions::Record;
 use quoris_engine::{
     Args, CommandError, KeyHasher, KeyState, PrefetchTarget, ReadParams, Result, Slot,
 };
 use quoris_resp::Writer;
+use quoris_topology::ShardId;
+use quoris_transactions::TransactionId;
+use quoris_transactions::coordinator::{CopyJob, CopyResult};
+use quoris_transactions::locks::Access;
+use quoris_transactions::participant::{Origin, Resolution, Step, StepReply};
 use quoris_types::{LogIndex, Term};
 use tokio::time::Instant;
 
@@ -24,12 +30,21 @@ use crate::{
 
 /// A shard as its frontend sees it. `C` is the frontend's [`Client`](crate::Client).
 pub trait ShardService<C>:
-    Leadership + Reads + Writes<C> + Watches + Blocking<C> + Scripts<C> + Sessions + Memory
+    Leadership
+    + Reads
+    + Writes<C>
+    + Watches
+    + Blocking<C>
+    + Scripts<C>
+    + Sessions
+    + Transactions<C>
+    + Memory
 {
 }
 
 /// The execution state of the shard. It does not change until the caller yields or runs a script.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the properties are independent")]
 pub struct ServiceState {
     pub now_ms: u64,
     /// The data is being loaded, so most commands must be rejected.
@@ -38,6 +53,8 @@ pub struct ServiceState {
     pub is_running_script: bool,
     /// The engine holds writes of scripts that have not been committed.
     pub is_speculative: bool,
+    /// Requests must pass [`Transactions::lock`].
+    pub has_locks: bool,
 }
 
 /// This node's leadership at one instant.
@@ -338,6 +355,61 @@ pub trait Sessions {
 
     /// Borrows the table as of the last applied entry.
     fn sessions(&self) -> Ref<'_, SessionTable>;
+}
+
+/// An ordinary request, whose keys a transaction across shards may have locked.
+#[derive(Clone, Copy)]
+pub enum LockSubject<'a> {
+    Command {
+        command: &'a CommandInfo,
+        args: Args<'a>,
+        db: u16,
+    },
+    /// It includes the client's watched keys.
+    Transaction(&'a Transaction, &'a [Condition]),
+}
+
+/// A prepared part, or on the home a decision.
+#[derive(Clone, Debug)]
+pub struct Unresolved {
+    pub id: TransactionId,
+    pub is_home: bool,
+    /// The home, or on the home the other writers.
+    pub peers: Vec<ShardId>,
+}
+
+/// [Transactions across shards](quoris_transactions).
+pub trait Transactions<C> {
+    /// Returns whether a request may be dispatched now. If not and `may_queue` is set, the client is
+    /// queued until [`Frontend::on_locks_available`](crate::Frontend::on_locks_available).
+    fn lock(&self, client: ClientId, subject: LockSubject<'_>, may_queue: bool) -> Access;
+
+    /// Releases the locks for which a client has queued, once its request has been dispatched.
+    fn unlock(&self, client: ClientId);
+
+    /// Handles a step from an open stream of the current term; see
+    /// [`Participant::on_step`](quoris_transactions::participant::Participant::on_step).
+    fn on_step(&self, from: (Origin, TransactionId), step: Step, refusal: Option<StepReply>);
+
+    fn on_stream_closed(&self, origin: Origin);
+
+    /// Empty unless this node leads.
+    fn unresolved(&self) -> Vec<Unresolved>;
+
+    /// Returns the state of transactions at some time after the call, or `None` unless this node
+    /// leads. May wait indefinitely without a quorum.
+    fn report(&self, ids: Vec<TransactionId>) -> LocalBoxFuture<'_, Option<Resolution>>;
+
+    /// Proposes the record that follows from the reports of the peers.
+    fn resolve(&self, id: TransactionId, record: Record<'_>, causal_time_ms: u64);
+
+    /// Runs a job for this node's coordinator. It works on any replica. The error is the client's
+    /// reply, or `None` if the transaction may be retried.
+    fn run_on_copies(
+        self: Rc<Self>,
+        client: Rc<C>,
+        job: CopyJob,
+    ) -> LocalBoxFuture<'static, Result<CopyResult, Option<CommandError>>>;
 }
 
 /// A script that has started and not finished.

@@ -7,13 +7,11 @@ use bytes::Bytes;
 use quoris_resp::encode_command;
 
 use crate::clients::ClientsLink;
-use crate::group::GroupCell;
 use crate::host::HostLink;
 use crate::sequencer::Sequencer;
 
 /// Proposes the writes of background tasks, and decides when they are allowed.
 pub(crate) struct BackgroundWrites {
-    pub(crate) group: Rc<GroupCell>,
     pub(crate) host: Rc<HostLink>,
     pub(crate) clients: Rc<ClientsLink>,
     pub(crate) sequencer: Rc<Sequencer>,
@@ -22,9 +20,14 @@ pub(crate) struct BackgroundWrites {
 impl BackgroundWrites {
     /// Whether this node is the leader, no script has yielded, and client writes are not paused.
     pub(crate) fn are_allowed(&self) -> bool {
-        self.group.is_leader()
+        self.clients.get().knows_locks()
             && !self.clients.get().is_running_script()
             && self.host.get().allows_background_writes()
+    }
+
+    /// Removes the keys that transactions across shards have locked.
+    pub(crate) fn retain_unlocked(&self, keys: &mut Vec<(u16, Vec<u8>)>) {
+        self.clients.get().retain_unlocked(keys);
     }
 
     pub(crate) fn propose(&self, tag: u64, payload: Bytes) {

@@ -5,8 +5,10 @@
 //! holds its timestamp, random seed and engine version.
 
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use quoris_engine::{Effects, Interests, SlotSet, Stamp};
+use quoris_transactions::locks::Access;
 use quoris_types::LogPosition;
 
 use crate::link::Link;
@@ -49,4 +51,46 @@ pub(crate) trait Clients {
 
     /// Proposes the open batch immediately.
     fn close_batch(&self);
+
+    /// Whether this node leads, and knows which keys transactions across shards have locked.
+    fn knows_locks(&self) -> bool;
+
+    /// Removes the locked keys from a list of databases and names.
+    fn retain_unlocked(&self, keys: &mut Vec<(u16, Vec<u8>)>);
+
+    /// Takes a [`ShardLock`], or queues for it.
+    fn lock_shard(&self, task: u64) -> Access;
+
+    fn unlock_shard(&self, task: u64);
+}
+
+/// While it exists and the term lasts, no transaction across shards has a lock on this shard.
+/// Ordinary requests continue.
+pub(crate) struct ShardLock<'a> {
+    clients: &'a ClientsLink,
+    task: u64,
+}
+
+impl<'a> ShardLock<'a> {
+    /// Waits for the transactions in progress. Returns `None` if one is stuck, or this node does not
+    /// lead. `task` is random.
+    pub(crate) async fn acquire(clients: &'a ClientsLink, task: u64) -> Option<Self> {
+        let lock = ShardLock { clients, task };
+        loop {
+            let access = clients.get().lock_shard(task);
+            match access {
+                Access::Granted => return Some(lock),
+                Access::Queued => tokio::time::sleep(Duration::from_millis(1)).await,
+                Access::Stuck => return None,
+            }
+        }
+    }
+}
+
+impl Drop for ShardLock<'_> {
+    fn drop(&mut self) {
+        if self.clients.is_alive() {
+            self.clients.get().unlock_shard(self.task);
+        }
+    }
 }

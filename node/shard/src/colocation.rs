@@ -14,7 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::budget::{BackgroundTask, StepRunner};
-use crate::clients::ClientsLink;
+use crate::clients::{ClientsLink, ShardLock};
 use crate::engine_cell::EngineCell;
 use crate::group::GroupCell;
 use crate::host::HostLink;
@@ -95,6 +95,8 @@ impl ColocationSync<'_> {
             let report = ColocationReport { version: installed.version, has_keys };
             Change::FollowColocation { shard, report }
         } else if installed.version <= topology.colocation().version {
+            // The rules determine the slot, and thus the lock, of a key.
+            let _lock = ShardLock::acquire(self.clients, self.cluster.peers.next_seed()).await?;
             return self.propose(&["quoris.colocation", &topology.colocation().to_string()]).await;
         } else if topology.fence().generation > 0 {
             // If this node's topology is merely behind, the topology group ignores it.

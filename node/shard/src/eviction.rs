@@ -158,7 +158,7 @@ impl Eviction {
         self.is_full.get() != Some(false) && self.recheck_full()
     }
 
-    fn is_evicting(&self) -> bool {
+    pub(crate) fn is_evicting(&self) -> bool {
         self.in_flight.borrow().iter().any(|bytes| *bytes > 0)
     }
 
@@ -239,12 +239,13 @@ impl Eviction {
             return false;
         }
         let target_bytes = excess + (used_bytes - excess) / SLACK_DIVISOR;
-        let Some(Victims { keys, bytes, is_exhausted }) =
+        let Some(Victims { mut keys, bytes, is_exhausted }) =
             self.selector.select(policy, target_bytes, quota)
         else {
             return false;
         };
         self.set_full(is_exhausted && at_maxmemory);
+        self.writes.retain_unlocked(&mut keys);
         if keys.is_empty() {
             return false;
         }

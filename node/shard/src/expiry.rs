@@ -78,7 +78,7 @@ impl Expiry {
             let mut has_more_fields = false;
             while self.may_scan() {
                 let now_ms = clock.now_ms();
-                let expired = self.steps.run(&SCAN_TASK, |work| {
+                let mut expired = self.steps.run(&SCAN_TASK, |work| {
                     // The entry checks each key again, so a speculative state is a valid hint.
                     self.engine.maintenance().expect("no script is running").find_expired(
                         now_ms,
@@ -87,6 +87,7 @@ impl Expiry {
                         work,
                     )
                 });
+                self.writes.retain_unlocked(&mut expired.keys);
                 if !expired.keys.is_empty() {
                     self.writes.propose(EXPIRY, removal_payload("quoris.expire", &expired.keys));
                     self.proposal_done.notified().await;
@@ -114,9 +115,10 @@ impl Expiry {
                 let mut engine = self.engine.maintenance().ok()?;
                 Some(engine.find_expired(now_ms, REMOVALS_MAX, &mut cursor, work))
             });
-            if let Some(expired) = expired {
+            if let Some(mut expired) = expired {
                 if !expired.keys.is_empty() {
                     found_expired = true;
+                    self.writes.retain_unlocked(&mut expired.keys);
                     if !proposals.commit(removal_payload("quoris.expire", &expired.keys)).await {
                         return false;
                     }

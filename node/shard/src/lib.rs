@@ -88,7 +88,7 @@ pub use self::lazy_free::LazyFree;
 pub use self::loading::{Loading, LoadingStatus};
 pub use self::migration::SlotRecoveryError;
 pub use self::poison::ApplyMonitor;
-pub use self::service::{CommandSet, REQUEST_BYTES_MAX, Service};
+pub use self::service::{CommandSet, LockStats, REQUEST_BYTES_MAX, Service};
 pub use self::settings::PendingSettings;
 pub use self::shard::{
     DefragStep, EngineStats, KeyView, ReloadError, Shard, ShardMachine, ShardMigrationHandler,

@@ -48,9 +48,14 @@ pub struct NodeHealth {
     pub polled_topology_leader: Option<String>,
     /// The scope of the colocation rule that is being changed, whose keys are blocked.
     pub pending_colocation: Option<Scope>,
-    /// The requests of its standalone clients whose keys had different slots, unless a rule now
-    /// covers them. With several shards they have failed.
+    /// The requests of its standalone clients that cannot run across shards, unless a rule now covers
+    /// them. With several shards they have failed.
     pub cross_slot: Vec<CrossSlotCount>,
+    /// Those that have run across shards, and have waited for the locks of another one.
+    pub contended: Vec<CrossSlotCount>,
+    /// Those that have copied more than 1 MiB to the gateway.
+    pub large_copies: Vec<CrossSlotCount>,
+    pub stuck_locks: Vec<StuckLock>,
     /// The values of the directives that the nodes of a cluster normally share.
     pub settings: BTreeMap<String, String>,
     /// The directives that the cluster stores, and that the cluster port changes only until a restart.
@@ -78,6 +83,16 @@ pub struct CrossSlotCount {
     pub requests: u64,
     /// The name of the latest command, or `exec` for a transaction.
     pub command: String,
+}
+
+/// The keys of a prepared part whose decision is overdue. Their names are omitted, because the
+/// report needs no permission for keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StuckLock {
+    /// The shard that has the decision.
+    pub home: crate::ShardId,
+    pub key_count: usize,
+    pub first_slot: u16,
 }
 
 /// A node's state in one Raft group.

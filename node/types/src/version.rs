@@ -6,5 +6,8 @@
 /// The version of the first release.
 pub const FIRST: u32 = 1;
 
+/// Transactions across shards, and scripts whose declared keys have different slots.
+pub const TRANSACTIONS: u32 = 2;
+
 /// The newest version that this release supports. It also supports all earlier ones.
-pub const NEWEST: u32 = FIRST;
+pub const NEWEST: u32 = TRANSACTIONS;

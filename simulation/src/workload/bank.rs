@@ -10,7 +10,7 @@ use crate::history::{Completion, Invocation};
 /// The hash tag of all accounts, and their key in the history.
 const BANK: &str = "{bank}";
 /// The number of accounts. Each starts at zero.
-const ACCOUNTS: usize = 4;
+pub(crate) const ACCOUNTS: usize = 4;
 /// The overdraft limit of an account.
 pub const OVERDRAFT_MAX: i64 = 50;
 
@@ -37,7 +37,7 @@ async fn transfer(context: &mut Context, client: &mut Client) {
     let from = context.rng.below(ACCOUNTS as u64) as usize;
     let to = (from + 1 + context.rng.below(ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
     let amount = 1 + context.rng.below(30) as i64;
-    let [source, target] = [account_key(from), account_key(to)];
+    let [source, target] = [context.key_in(BANK, from), context.key_in(BANK, to)];
     let Some(balances) = client.watch(&[&source, &target]).await else { return };
     let [source_balance, target_balance] =
         [parse_balance(&balances[0]) - amount, parse_balance(&balances[1]) + amount];
@@ -59,7 +59,7 @@ async fn transfer(context: &mut Context, client: &mut Client) {
 /// Reads all balances in one transaction and returns whether a reply arrived.
 async fn read(context: &mut Context, client: &mut Client) -> bool {
     let operation = context.record_invocation(BANK, Invocation::ReadAccounts);
-    let names: Vec<String> = (0..ACCOUNTS).map(account_key).collect();
+    let names: Vec<String> = (0..ACCOUNTS).map(|it| context.key_in(BANK, it)).collect();
     let gets: Vec<[&str; 2]> = names.iter().map(|name| ["GET", name.as_str()]).collect();
     let gets: Vec<&[&str]> = gets.iter().map(|get| &get[..]).collect();
     let outcome = client.transaction(&gets).await;
@@ -67,10 +67,6 @@ async fn read(context: &mut Context, client: &mut Client) -> bool {
         let replies = reply.as_slice().expect("EXEC returns an array when no key is watched");
         Completion::Balances(replies.iter().map(parse_balance).collect())
     })
-}
-
-fn account_key(number: usize) -> String {
-    format!("{BANK}:{number}")
 }
 
 fn parse_balance(reply: &Reply) -> i64 {

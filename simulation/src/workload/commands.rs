@@ -112,7 +112,7 @@ pub async fn run(context: &mut Context) {
 /// Runs every kind of read on every group, and reads the commit logs.
 pub async fn finish(context: &mut Context) {
     let mut client = context.connect();
-    for group in (0..GROUPS).map(Group::new) {
+    for group in (0..GROUPS).map(|it| Group::new(it, context.spans_shards)) {
         let mut commands = vec![group.version_read()];
         commands.extend(READS.iter().map(|template| group.expand(template, &mut context.rng)));
         let read = Transaction { kind: TransactionKind::Read, commands };
@@ -137,7 +137,7 @@ async fn use_leaders(context: &mut Context) {
             has_library |= replies.is_some_and(|replies| replies[0].as_error().is_none());
         }
         let (id, rng) = (context.next_value(), &mut context.rng);
-        let group = Group::new(rng.below(GROUPS));
+        let group = Group::new(rng.below(GROUPS), context.spans_shards);
         let (kind, mut commands) = if rng.percent(55) {
             let append = vec!["RPUSH".to_owned(), group.commit_log.clone(), id.to_string()];
             let mut commands = vec![append];
@@ -161,10 +161,11 @@ async fn use_leaders(context: &mut Context) {
 
 async fn read_from_followers(context: &mut Context) {
     let mut client = context.connect().reading_from_followers();
-    let mut group = Group::new(0);
+    let mut group = Group::new(0, false);
     while !context.stop.get() {
         if context.rng.percent(3) {
-            group = Group::new(context.rng.below(GROUPS));
+            group =
+                Group::new(context.rng.below(if context.spans_shards { 1 } else { GROUPS }), false);
             client.switch_to_next_node();
         }
         let mut commands = vec![group.version_read()];
@@ -203,7 +204,7 @@ async fn execute(client: &mut Client, commands: &[Vec<String>]) -> Completion {
     })
 }
 
-/// Keys that share a hash tag.
+/// Keys that are used together. Those of the first group always share a hash tag.
 struct Group {
     tag: String,
     /// The key of the list of the IDs of the group's writes.
@@ -211,8 +212,12 @@ struct Group {
 }
 
 impl Group {
-    fn new(number: u64) -> Group {
-        let tag = format!("{{group:{number}}}");
+    fn new(number: u64, spans_shards: bool) -> Group {
+        let tag = if spans_shards && number > 0 {
+            format!("group:{number}")
+        } else {
+            format!("{{group:{number}}}")
+        };
         Group { commit_log: format!("{tag}:commits"), tag }
     }
 
@@ -256,7 +261,11 @@ impl Group {
 
     /// Converts commands into one call of [`INTERPRETER`] that starts with `prefix`.
     fn script_call(&self, prefix: [&str; 2], commands: Vec<Vec<String>>) -> Vec<Vec<String>> {
-        let mut call = [prefix[0], prefix[1], "1", &self.commit_log].map(str::to_owned).to_vec();
+        // Without a hash tag, a script must declare all its keys.
+        let is_declared = |it: &&String| it.starts_with("group:") || **it == self.commit_log;
+        let keys: Vec<_> = commands.iter().flatten().filter(is_declared).cloned().collect();
+        let mut call = [prefix[0], prefix[1], &keys.len().to_string()].map(str::to_owned).to_vec();
+        call.extend(keys);
         for args in commands {
             call.push(args.len().to_string());
             call.extend(args);

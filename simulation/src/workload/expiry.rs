@@ -6,6 +6,7 @@ use quoris_resp::Reply;
 
 use super::register::parse_value;
 use super::{Context, now_ms};
+use crate::client::Outcome;
 use crate::history::{Completion, Invocation};
 
 /// All clients move to a new register this often, which keeps each history short enough to search.
@@ -18,6 +19,18 @@ const WRITE_TIMEOUT: Duration = Duration::from_millis(150);
 pub async fn run(context: &mut Context) {
     let mut reader = context.fork(1);
     tokio::join!(write(context), read(&mut reader));
+}
+
+/// Keys in the first and the last third of the slots.
+const OTHERS: [&str; 2] = ["{b}expiring", "{a}expiring"];
+
+fn last_of(outcome: Outcome) -> Outcome {
+    match outcome {
+        Outcome::Reply(Reply::Array(mut replies)) => {
+            Outcome::Reply(replies.pop().expect("there are several"))
+        }
+        other => other,
+    }
 }
 
 fn current_key() -> String {
@@ -37,7 +50,11 @@ async fn write(context: &mut Context) {
         };
         let args = context.maybe_in_script(&args);
         let operation = context.record_invocation(&key, invocation);
-        let outcome = client.request_with_timeout(&args, WRITE_TIMEOUT).await;
+        let outcome = if context.spans_shards && context.rng.percent(60) {
+            last_of(client.transaction(&[&["MSET", OTHERS[0], "1", OTHERS[1], "1"], &args]).await)
+        } else {
+            client.request_with_timeout(&args, WRITE_TIMEOUT).await
+        };
         context.record_outcome(&operation, outcome, |reply| match reply {
             Reply::Integer(found) => Completion::Found(*found == 1),
             _ => Completion::Ok,
@@ -51,7 +68,11 @@ async fn read(context: &mut Context) {
     while !context.stop.get() {
         let key = current_key();
         let operation = context.record_invocation(&key, Invocation::Read);
-        let outcome = client.request(&context.maybe_in_script(&["GET", &key])).await;
+        let outcome = if context.spans_shards && context.rng.percent(40) {
+            last_of(client.request(&["MGET", OTHERS[0], OTHERS[1], &key]).await)
+        } else {
+            client.request(&context.maybe_in_script(&["GET", &key])).await
+        };
         context.record_outcome(&operation, outcome, parse_value);
         context.think().await;
     }

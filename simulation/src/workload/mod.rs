@@ -142,6 +142,7 @@ impl Workload {
 
 /// The per-client state and shared handles of a workload.
 #[derive(Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Context {
     /// The unique number of this client.
     pub client: u32,
@@ -152,6 +153,8 @@ pub struct Context {
     /// `None` if the nodes have no standalone port.
     pub standalone_timeout_ms: Option<u64>,
     pub has_several_shards: bool,
+    /// Whether keys that are used together have no hash tag. All clients then use gateways.
+    pub spans_shards: bool,
     pub(crate) machines: Vec<Rc<Machine>>,
     pub history: History,
     /// The number of values that this client has generated.
@@ -174,6 +177,16 @@ impl Context {
     fn next_value(&mut self) -> u64 {
         self.sequence += 1;
         self.unique_value(self.sequence)
+    }
+
+    /// Returns the name of a key that is used together with others of the same hash `tag`.
+    fn key_in(&self, tag: &str, name: impl std::fmt::Display) -> String {
+        // Names that differ only in their last character tend to be on one shard.
+        if self.spans_shards {
+            format!("{name}:{}:{name}", tag.trim_matches(['{', '}']))
+        } else {
+            format!("{tag}:{name}")
+        }
     }
 
     fn connect(&self) -> Client {

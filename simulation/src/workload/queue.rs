@@ -39,7 +39,8 @@ pub async fn run(context: &mut Context) {
 pub async fn finish(context: &mut Context) {
     let mut client = context.connect();
     for (queue, commands) in COMMANDS.iter().enumerate() {
-        while !pop(context, &mut client, &[commands.pop, &queue_key(queue)], REPLY_GRACE).await {}
+        let key = context.key_in(QUEUES, queue);
+        while !pop(context, &mut client, &[commands.pop, &key], REPLY_GRACE).await {}
     }
 }
 
@@ -50,7 +51,7 @@ async fn produce(context: &mut Context) {
         let value = context.next_value();
         let operation =
             context.record_invocation(QUEUES, Invocation::Push { queue, value, at_ms: now_ms() });
-        let args = [COMMANDS[queue].push, &queue_key(queue), &value.to_string()];
+        let args = [COMMANDS[queue].push, &context.key_in(QUEUES, queue), &value.to_string()];
         let outcome = client.request(&context.maybe_in_script(&args)).await;
         context.record_outcome(&operation, outcome, |_| Completion::Ok);
         context.think().await;
@@ -65,7 +66,7 @@ async fn consume(context: &mut Context) {
         let client_timeout = if waits_for_reply { timeout + REPLY_GRACE } else { timeout / 2 };
         let seconds = timeout.as_secs_f64().to_string();
         let queue = context.rng.below(COMMANDS.len() as u64) as usize;
-        let (commands, name) = (&COMMANDS[queue], queue_key(queue));
+        let (commands, name) = (&COMMANDS[queue], context.key_in(QUEUES, queue));
         match context.rng.below(10) {
             0 => pop(context, &mut client, &[commands.pop, &name], REPLY_GRACE).await,
             1 | 2 => {
@@ -73,7 +74,8 @@ async fn consume(context: &mut Context) {
                 pop(context, &mut client, &args, client_timeout).await
             }
             3 | 4 => {
-                let args = ["BLPOP", "{queue}:1", "{queue}:2", &seconds];
+                let [first, second, empty] = [1, 2, 3].map(|it| context.key_in(QUEUES, it));
+                let args = ["BLPOP", &empty, &first, &second, &seconds];
                 pop(context, &mut client, &args, client_timeout).await
             }
             _ => {
@@ -115,11 +117,7 @@ fn parse_pop(key: &str, reply: &Reply) -> Completion {
     };
     let item = item.as_slice().map_or(item, |items| &items[0]);
     let queue = (0..COMMANDS.len())
-        .find(|queue| queue_key(*queue) == key)
+        .find(|queue| key.ends_with(&queue.to_string()))
         .expect("the key is one of the queues");
     Completion::Popped(Some((queue, parse_number(item).expect("only numbers are pushed"))))
-}
-
-fn queue_key(queue: usize) -> String {
-    format!("{QUEUES}:{queue}")
 }

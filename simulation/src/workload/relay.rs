@@ -38,7 +38,8 @@ async fn produce(context: &mut Context) {
     while !context.stop.get() {
         let value = context.next_value();
         let operation = context.record_invocation(CHAIN, Invocation::Append(value));
-        let outcome = client.request(&["RPUSH", &list_key(0), &value.to_string()]).await;
+        let outcome =
+            client.request(&["RPUSH", &context.key_in(CHAIN, 0), &value.to_string()]).await;
         context.record_outcome(&operation, outcome, |_| Completion::Ok);
         context.think().await;
     }
@@ -46,7 +47,7 @@ async fn produce(context: &mut Context) {
 
 async fn move_items(context: &mut Context, from: usize) {
     let mut client = context.connect();
-    let (source, target) = (list_key(from), list_key(from + 1));
+    let (source, target) = (context.key_in(CHAIN, from), context.key_in(CHAIN, from + 1));
     while !context.stop.get() {
         let timeout = context.rng.millis(1, 900);
         let waits_for_reply = context.rng.percent(80);
@@ -62,7 +63,8 @@ async fn move_items(context: &mut Context, from: usize) {
 /// Moves one item without blocking and returns whether the source was empty.
 async fn move_one(context: &mut Context, client: &mut Client, from: usize) -> bool {
     let operation = context.record_invocation(CHAIN, Invocation::Move);
-    let args = ["LMOVE", &list_key(from), &list_key(from + 1), "LEFT", "RIGHT"];
+    let args =
+        ["LMOVE", &context.key_in(CHAIN, from), &context.key_in(CHAIN, from + 1), "LEFT", "RIGHT"];
     let outcome = client.request(&args).await;
     let is_empty = outcome == Outcome::Reply(Reply::Null);
     context.record_outcome(&operation, outcome, |reply| parse_move(from, reply));
@@ -72,7 +74,7 @@ async fn move_one(context: &mut Context, client: &mut Client, from: usize) -> bo
 /// Reads the last list and returns whether a reply arrived.
 async fn read(context: &mut Context, client: &mut Client) -> bool {
     let operation = context.record_invocation(CHAIN, Invocation::ReadLists);
-    let outcome = client.request(&["LRANGE", &list_key(LISTS - 1), "0", "-1"]).await;
+    let outcome = client.request(&["LRANGE", &context.key_in(CHAIN, LISTS - 1), "0", "-1"]).await;
     context.record_outcome(&operation, outcome, |reply| Completion::Lists(vec![parse_list(reply)]))
 }
 
@@ -83,8 +85,4 @@ fn parse_move(from: usize, reply: &Reply) -> Completion {
             Completion::Popped(Some((from, parse_number(item).expect("only numbers are pushed"))))
         }
     }
-}
-
-fn list_key(list: usize) -> String {
-    format!("{CHAIN}:{list}")
 }

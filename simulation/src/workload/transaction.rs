@@ -32,7 +32,7 @@ pub async fn finish(context: &mut Context) {
 async fn append(context: &mut Context, client: &mut Client, pair: &str) {
     let value = context.next_value();
     let text = value.to_string();
-    let [first, second] = keys(pair);
+    let [first, second] = ["one", "other"].map(|it| context.key_in(pair, it));
     let operation = context.record_invocation(pair, Invocation::Append(value));
     let outcome =
         client.transaction(&[&["RPUSH", &first, &text], &["RPUSH", &second, &text]]).await;
@@ -41,7 +41,7 @@ async fn append(context: &mut Context, client: &mut Client, pair: &str) {
 
 /// Reads both lists of a pair and returns whether a reply arrived.
 async fn read(context: &mut Context, client: &mut Client, pair: &str) -> bool {
-    let [first, second] = keys(pair);
+    let [first, second] = ["one", "other"].map(|it| context.key_in(pair, it));
     let operation = context.record_invocation(pair, Invocation::ReadLists);
     let outcome = client
         .transaction(&[&["LRANGE", &first, "0", "-1"], &["LRANGE", &second, "0", "-1"]])
@@ -50,8 +50,4 @@ async fn read(context: &mut Context, client: &mut Client, pair: &str) -> bool {
         let replies = reply.as_slice().expect("EXEC returns an array when no key is watched");
         Completion::Lists(replies.iter().map(parse_list).collect())
     })
-}
-
-fn keys(pair: &str) -> [String; 2] {
-    [format!("{pair}:one"), format!("{pair}:other")]
 }

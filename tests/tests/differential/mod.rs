@@ -19,6 +19,7 @@ mod grammar;
 mod harness;
 mod pipelines;
 mod scenario;
+mod shards;
 mod tolerances;
 mod users;
 

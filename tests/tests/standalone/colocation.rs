@@ -140,7 +140,7 @@ fn rules_are_refused_if_they_overlap_or_would_strand_keys() {
     client.call("FLUSHALL");
     colocate(&cluster, "remove --prefix job:").success();
     assert_eq!(colocate(&cluster, "remove --db 2").success(), "no colocation rules\n");
-    assert!(client.call("MSET job:1 1 job:2 2").starts_with("CROSSSLOT"));
+    assert!(client.call("SORT job:1 BY job:*").starts_with("CROSSSLOT"));
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn clients_see_no_error_while_their_keys_are_colocated() {
 fn doctor_suggests_the_rule_for_failed_requests() {
     let cluster = start(2, 1, &[]);
     for node in 0..2 {
-        connect(&cluster, node).call("MULTI; INCR bull:a; INCR bull:b; EXEC; MGET a b");
+        connect(&cluster, node).call("EVAL \"redis.call('INCR', 'bull:b')\" 1 bull:a; MGET a b");
     }
     let report = cli(&["doctor", &address(&cluster)]).stdout;
     assert!(
@@ -377,7 +377,7 @@ fn rules_for_existing_keys_get_different_slots() {
 #[test]
 fn add_shard_requires_a_choice_for_database_0() {
     let cluster = start(1, 1, &[]);
-    assert_eq!(connect(&cluster, 0).call("DEL a b"), "0");
+    assert_eq!(connect(&cluster, 0).call("SORT a BY b*"), "[]");
     let node = Node::start_gateway(&ARGUMENTS);
     let (old, new) = (address(&cluster), node.address().to_string());
     assert_refused(&cli(&["add-shard", &new, "--yes", "--node", &old]), "--no-colocate");

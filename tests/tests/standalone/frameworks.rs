@@ -130,6 +130,40 @@ fn frameworks_see_no_error_while_their_colocated_database_migrates() {
     }
 }
 
+#[test]
+fn frameworks_need_no_rule_while_the_cluster_grows_and_nodes_are_killed() {
+    let mut cluster = shards::start(1, 1, &[]);
+    let (port, seed) =
+        (cluster.nodes[0].standalone_address().port(), cluster.nodes[0].address().to_string());
+    let names = ["celery", "django", "rq", "sidekiq"];
+    let mut programs = Programs::start(&names, ("plain", port), 120);
+    let mut added = [(); 3].map(|()| Node::start_gateway(&ARGUMENTS));
+    for node in &mut added {
+        let address = node.address().to_string();
+        quoris_tests::subprocess::cli(&[
+            "add-shard",
+            &address,
+            "--no-colocate",
+            "--yes",
+            "--node",
+            &seed,
+        ])
+        .success();
+        programs.wait_for_progress();
+    }
+    for (name, summary) in programs.stop() {
+        assert_eq!(summary, "0 errors, 0 repeated", "{name}");
+    }
+    // Without replicas a shard is down until its node has restarted, so jobs may time out.
+    let mut programs = Programs::start(&names, ("plain", port), 5);
+    for node in added.iter_mut().chain(&mut cluster.nodes) {
+        node.kill();
+        node.restart();
+        programs.wait_for_progress();
+    }
+    programs.stop();
+}
+
 /// Three nodes behind the load balancer of the manual, which listens on `port`.
 struct Balanced {
     cluster: Cluster,

@@ -22,6 +22,7 @@ mod scope;
 mod sentinel;
 mod settings;
 mod shards;
+mod transactions;
 
 use std::net::SocketAddr;
 

@@ -105,32 +105,25 @@ fn commands_are_routed_by_key_and_keep_their_order() {
 }
 
 #[test]
-fn keys_of_different_slots_get_crossslot_even_on_one_shard() {
+fn requests_with_unnamed_keys_are_refused_with_their_rule() {
     let cluster = start(3, 1, &[]);
-    assert_eq!(cluster.leader_of("b"), cluster.leader_of("f"));
     let client = &mut connect(&cluster, 1);
     for (commands, rule) in [
-        ("MSET b 1 f 2", "--db 0"),
-        ("DEL job:1 job:2", "--prefix job:"),
-        ("MULTI; SET job:1 1; SET job:2 2; EXEC", "--prefix job:"),
-        ("MULTI; DBSIZE; EXEC", "--db 0"),
-        ("MULTI; SET a 1; EXEC NX b", "--db 0"),
-        ("WATCH a; MULTI; SET b 1; EXEC", "--db 0"),
-        ("WATCH a; WATCH b", "--db 0"),
-        ("SELECT 3; BLPOP a b 0", "--db 3"),
+        ("MULTI; SET a 1; DBSIZE; EXEC", "--db 0"),
+        ("MULTI; SET job:{a} 1; SCRIPT FLUSH; DEL job:{b}; EXEC", "--prefix job:"),
+        ("EVAL \"redis.call('INCR', 'job:3')\" 2 job:{a} job:{b}", "--prefix job:"),
+        // These keys are on one shard.
+        ("EVAL \"redis.call('INCR', '{b}x')\" 2 b f", "--db 0"),
+        ("SELECT 3; SORT a BY weight:* STORE b", "--db 3"),
     ] {
         let replies = client.call(commands);
-        let expected = format!(
-            "CROSSSLOT Keys in request don't hash to the same slot; to colocate them, run: \
-             cluster-cli colocate {rule}"
+        let advice = format!("; to colocate them, run: cluster-cli colocate {rule}");
+        assert!(
+            replies.contains("CROSSSLOT") && replies.contains(&advice),
+            "{commands}: {replies}"
         );
-        assert!(replies.ends_with(&expected), "{commands}: {replies}");
     }
-    assert_eq!(client.call("UNWATCH; SELECT 0; DBSIZE"), "OK; OK; 0");
-    client.call("CONFIG SET standalone-split-writes yes");
-    assert_eq!(client.call("MSET a 1 b 2 c 3 a 4; MGET a b c"), "OK; [4 2 3]");
-    assert_eq!(client.call("DEL a x b; UNLINK a c; DBSIZE"), "2; 1; 0");
-    assert!(client.call("MSETNX a 1 b 2").starts_with("CROSSSLOT"));
+    assert_eq!(client.call("SELECT 0; DBSIZE"), "OK; 0");
 }
 
 #[test]

@@ -41,6 +41,9 @@ const POSITIVE: (i64, i64) = (1, i32::MAX as i64);
 const SHUTDOWN: &[&str] = &["default", "save", "nosave", "now", "force"];
 
 const DIRECTIVES: &[Directive] = &[
+    // Earlier releases.
+    flag("standalone-split-writes", false, "Split `MSET`, `DEL` and `UNLINK` by shard.")
+        .ignored("these commands are atomic across shards"),
     // Snapshots.
     special(
         "save",

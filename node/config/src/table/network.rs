@@ -30,16 +30,10 @@ const DIRECTIVES: &[Directive] = &[
          then gets an error that tells whether it may have been executed.",
     ),
     flag(
-        "standalone-split-writes",
-        false,
-        "Lets the standalone port split `MSET`, `DEL` and `UNLINK` by shard if their keys have \
-         different slots. They are then not atomic.",
-    ),
-    flag(
         "standalone-reorder-pipelines",
         false,
-        "Lets the standalone port group the commands of a pipeline by shard, which saves a commit \
-         for each change of shard. Only commands for the same key keep their order.",
+        "Lets the standalone port group the commands of a pipeline by shard, instead of running \
+         them as a transaction across shards. Only commands for the same key keep their order.",
     ),
     integer(
         "sentinel-port",

@@ -20,13 +20,8 @@ const SHARD_SETTINGS: [&str; 5] = [
 ];
 
 /// If any nodes differ in these, the result of a request depends on its shard or gateway.
-const CLUSTER_SETTINGS: [&str; 5] = [
-    "databases",
-    "notify-keyspace-events",
-    "proto-max-bulk-len",
-    "standalone-reorder-pipelines",
-    "standalone-split-writes",
-];
+const CLUSTER_SETTINGS: [&str; 4] =
+    ["databases", "notify-keyspace-events", "proto-max-bulk-len", "standalone-reorder-pipelines"];
 
 /// Runs all checks.
 pub fn audit(status: &ClusterStatus) -> Vec<Finding> {

@@ -1,8 +1,8 @@
-//! Findings about colocation rules.
+//! Findings about colocation rules and transactions across shards.
 
 use std::collections::BTreeMap;
 
-use quoris_topology::health::CrossSlotCount;
+use quoris_topology::health::{CrossSlotCount, NodeHealth, StuckLock};
 
 use super::Finding;
 use crate::{status::ClusterStatus, table::pluralize};
@@ -10,11 +10,21 @@ use crate::{status::ClusterStatus, table::pluralize};
 /// Only this many of the most frequent prefixes are reported.
 const FINDINGS_MAX: usize = 8;
 
+/// Keys count as hot once this many requests have waited for them.
+const CONTENDED_REQUESTS_MIN: u64 = 10_000;
+
 /// Sums the cross-slot requests that the nodes have reported, the most frequent first.
 pub fn cross_slot_requests(status: &ClusterStatus) -> Vec<CrossSlotCount> {
+    sum(status, |health| &health.cross_slot)
+}
+
+fn sum(
+    status: &ClusterStatus,
+    counts: fn(&NodeHealth) -> &[CrossSlotCount],
+) -> Vec<CrossSlotCount> {
     let mut totals = BTreeMap::new();
     let healths = status.reports().filter_map(|report| report.health.as_ref().ok());
-    for count in healths.flat_map(|health| &health.cross_slot) {
+    for count in healths.flat_map(counts) {
         let total = totals.entry((count.db, &count.scope));
         total.or_insert_with(|| CrossSlotCount { requests: 0, ..count.clone() }).requests +=
             count.requests;
@@ -56,5 +66,36 @@ pub(super) fn check(status: &ClusterStatus) -> Vec<Finding> {
         );
         finding.with_fix(format_args!("colocate --{scope} --node {}", node.address))
     }));
+    let hot = sum(status, |it| &it.contended)
+        .into_iter()
+        .filter(|it| it.requests >= CONTENDED_REQUESTS_MIN);
+    let large =
+        sum(status, |it| &it.large_copies).into_iter().map(|it| (it, "copied more than 1 MiB"));
+    let costly = hot.map(|it| (it, "waited for locked keys")).chain(large);
+    findings.extend(costly.take(FINDINGS_MAX).map(|(count, cost)| {
+        let (requests, scope, command) =
+            (pluralize(count.requests, "request"), count.scope, count.command.to_uppercase());
+        let finding = Finding::advice(
+            format!("{requests} across shards {cost}: {scope}, such as {command}"),
+            "They would be faster on one shard. A colocation rule is refused while matching keys \
+             exist on several shards.",
+        );
+        finding.with_fix(format_args!("colocate --{scope} --node {}", node.address))
+    }));
+    findings.extend(check_stuck_locks(status).take(FINDINGS_MAX));
     findings
+}
+
+fn check_stuck_locks(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
+    let healths = status
+        .view
+        .members()
+        .filter_map(|it| Some((it, status.report(&it.id)?.health.as_ref().ok()?)));
+    healths.flat_map(|(member, health)| health.stuck_locks.iter().map(move |StuckLock { home, key_count, first_slot }| {
+let (keys, home) = (pluralize(*key_count as u64, "key"), home.to_string());
+Finding::degraded(
+format!("{} has {keys} locked until shard {home:.12} answers, the first in slot {first_slot}", member.address),
+"That shard has the decision of a transaction across shards. Requests for these \
+                 keys fail, and slots cannot migrate away, until it has a quorum or is recovered.")
+}))
 }

@@ -51,6 +51,7 @@ impl Engine {
             metadata.extend_from_slice(value.as_bytes());
         }
         self.sessions.write_digest_input(&mut metadata);
+        self.transactions.save(|_, value| metadata.extend_from_slice(value));
         metadata
     }
 

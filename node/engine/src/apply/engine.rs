@@ -15,6 +15,7 @@ use quoris_types::Term;
 use crate::apply::export::Export;
 use crate::apply::sessions::SessionTable;
 use crate::apply::snapshot::SnapshotWriter;
+use crate::apply::transactions::TransactionTable;
 use crate::command::acl::CommandCatalog;
 use crate::command::context::{LookupStats, ReadCx, WriteCx};
 use crate::command::effects::{Effects, Interests};
@@ -83,6 +84,7 @@ pub struct Engine {
     /// Outgoing slot migrations, by job ID.
     pub(crate) exports: BTreeMap<[u8; 20], Export>,
     pub(crate) sessions: SessionTable,
+    pub(crate) transactions: TransactionTable,
 }
 
 impl Engine {
@@ -104,6 +106,7 @@ impl Engine {
             term: Term(0),
             exports: BTreeMap::new(),
             sessions: SessionTable::default(),
+            transactions: TransactionTable::default(),
         }
     }
 
@@ -454,11 +457,11 @@ pub(crate) struct EntryMark {
 
 /// Executes the commands of one log entry. Created by [`Engine::begin_entry`].
 pub struct EntryApplier<'e> {
-    engine: &'e mut Engine,
+    pub(super) engine: &'e mut Engine,
     /// See [`WriteCx::now_ms`].
-    now_ms: u64,
+    pub(super) now_ms: u64,
     rng: Rng,
-    effects: Box<Effects>,
+    pub(super) effects: Box<Effects>,
     interests: Interests,
     /// The random seed of the preceding entry, which identifies it.
     previous_seed: u64,
@@ -606,6 +609,7 @@ impl EntryApplier<'_> {
         self.effects.replication.advance(&mut self.engine.replication_stream, position);
         if let Some(now_ms) = self.effects.time_reset_ms {
             self.engine.last_stamp.now_ms = now_ms;
+            self.engine.transactions.causal_time_ms = 0;
         }
         *self.effects
     }

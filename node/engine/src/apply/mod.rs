@@ -19,3 +19,4 @@ pub mod sessions;
 pub mod snapshot;
 pub(crate) mod speculation;
 pub(crate) mod steps;
+pub mod transactions;

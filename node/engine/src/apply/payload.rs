@@ -13,6 +13,7 @@ use crate::apply::engine::{Engine, EntryApplier, ReadParams};
 use crate::apply::prefetch::PrefetchTarget;
 use crate::apply::sessions::{self, REPLY_BYTES_MAX, RequestMarker, SessionChange};
 use crate::apply::steps::{EntrySource, Step};
+use crate::apply::transactions::{RECORD, Record};
 use crate::command::spec::{BeginSearch, Spec};
 use crate::command::{Args, Command, PreparedKey, Run};
 use crate::types::PREFETCH_BATCH;
@@ -103,7 +104,15 @@ impl<F: FnMut(usize, Args<'_>) -> bool> EntrySource for PayloadSource<'_, F> {
             } else if let Some(marker) = self.reader.marker.take() {
                 match marker {
                     Marker::Step(step) => return Some(step),
-                    _ if !(self.should_run)(self.reader.last_start, self.reader.last_args()) => {}
+                    _ if !(self.should_run)(self.reader.last_start, self.reader.last_args()) => {
+                        // A part that stays prepared would be committed again.
+                        if let Some(Record::Commit(id)) = Record::parse(&self.reader.last_args()) {
+                            return Some(Step::Transaction(Record::Abort(id)));
+                        }
+                    }
+                    Marker::Transaction => {
+                        return Record::parse(&self.reader.last_args()).map(Step::Transaction);
+                    }
                     Marker::Session(change) => {
                         return Some(Step::Session(self.session_change.insert(change)));
                     }
@@ -176,6 +185,8 @@ enum Marker {
     /// The start or end of a transaction, or the kind of the payload.
     Step(Step<'static>),
     Session(SessionChange),
+    /// The last command is a valid [`Record`].
+    Transaction,
     Invalid(PayloadError),
 }
 
@@ -249,6 +260,10 @@ impl<'p> PayloadReader<'p> {
                     Some(command @ Command { run: Run::Write(_), .. }) => command,
                     Some(command @ Command { run: Run::Read(_), .. }) if self.request.is_some() => {
                         command
+                    }
+                    None if &args[0] == RECORD && Record::parse(&args).is_some() => {
+                        self.marker = Some(Marker::Transaction);
+                        break;
                     }
                     _ => {
                         self.marker = Some(invalid(start, &args[0]));

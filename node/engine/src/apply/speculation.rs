@@ -416,7 +416,7 @@ impl SpeculativeEntry {
         first
     }
 
-    fn with_applier<T>(
+    pub(super) fn with_applier<T>(
         &mut self,
         engine: &mut Engine,
         run: impl FnOnce(&mut EntryApplier<'_>) -> T,

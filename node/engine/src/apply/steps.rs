@@ -7,6 +7,7 @@ use quoris_types::Term;
 
 use crate::apply::engine::{EntryApplier, ReadParams};
 use crate::apply::sessions::{Recorder, RequestMarker, SessionChange};
+use crate::apply::transactions::Record;
 use crate::command::{Args, Command};
 use crate::error::{CommandError, Result};
 
@@ -32,6 +33,7 @@ pub enum Step<'a> {
     /// Assigns the following commands to a forwarded request, or to none.
     Request(Option<RequestMarker>),
     Session(&'a SessionChange),
+    Transaction(Record<'a>),
     /// Makes the rest of the entry a [replay](crate::REPLAY).
     BeginReplay,
     /// Skips the rest of the entry unless it has this term, and the preceding entry this seed.
@@ -92,6 +94,10 @@ impl EntryApplier<'_> {
                 }
                 Step::Session(change) => {
                     self.sessions_mut().apply(change);
+                    continue;
+                }
+                Step::Transaction(record) => {
+                    self.apply_record(record);
                     continue;
                 }
                 Step::BeginTransaction => {

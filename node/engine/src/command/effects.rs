@@ -1,5 +1,6 @@
 //! Side effects of applying a log entry. The engine returns them and the caller carries them out.
 
+use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -43,6 +44,13 @@ pub enum EventClass {
 }
 
 impl EventClass {
+    /// The inverse of [`EventClass::letter`]. An unknown letter is generic.
+    pub(crate) fn from_letter(letter: char) -> Self {
+        use EventClass::{Evicted, Expired, Generic, Hash, List, New, Set, SortedSet, Stream};
+        let classes = [Self::String, List, Set, Hash, SortedSet, Stream, Expired, Evicted, New];
+        classes.into_iter().find(|class| class.letter() == letter).unwrap_or(Generic)
+    }
+
     /// The letter of `notify-keyspace-events`.
     pub const fn letter(self) -> char {
         match self {
@@ -70,7 +78,7 @@ pub enum Effect {
     Notify {
         class: EventClass,
         /// Event name (`hset`, `del`, …).
-        event: &'static str,
+        event: Cow<'static, str>,
         db: u16,
         key: Vec<u8>,
     },
@@ -86,6 +94,9 @@ pub enum Effect {
         /// `None` means all databases.
         db: Option<u16>,
     },
+    /// A part of a [transaction](crate::transactions) was executed. `replies` is `None` if they were
+    /// too large.
+    PartExecuted { id: u64, replies: Option<Vec<u8>> },
     /// The replicated settings changed.
     Settings,
     /// The shard applied a new version of the cluster-wide function libraries, or recorded the
@@ -164,6 +175,6 @@ impl Effects {
         db: u16,
         key: &Key<'_>,
     ) {
-        self.list.push(Effect::Notify { class, event, db, key: key.bytes.to_vec() });
+        self.list.push(Effect::Notify { class, event: event.into(), db, key: key.bytes.to_vec() });
     }
 }

@@ -12,6 +12,7 @@ mod abort;
 mod bitmaps;
 pub mod blocking;
 mod budget;
+pub mod copies;
 mod decimal;
 mod element_expiry;
 mod element_expiry_options;
@@ -39,7 +40,7 @@ mod verify;
 
 pub use self::keys::{FLUSH_MODE, check_sort_pattern_slots, sort_pattern_acl_error};
 pub use self::scripts::read_only_variant;
-use crate::command::Command;
+use crate::command::{Args, Command};
 
 /// All data commands, grouped by family.
 pub static FAMILIES: &[&[Command]] = &[
@@ -62,4 +63,26 @@ pub static FAMILIES: &[&[Command]] = &[
     time::COMMANDS,
     verify::COMMANDS,
     abort::COMMANDS,
+    copies::COMMANDS,
 ];
+
+impl Command {
+    /// Whether it concerns keys that no argument names: a whole database, or those of a `SORT`
+    /// pattern.
+    pub fn has_unnamed_keys(&self, args: &Args<'_>) -> bool {
+        let has_pattern = || args.from(2).any(|arg| arg.contains(&b'*'));
+        self.spec.concerns_database()
+            || self.spec.concerns_several_databases()
+            || sort_pattern_acl_error(self, args).is_some() && has_pattern()
+    }
+
+    /// The database that `MOVE` or `COPY` names for its last key.
+    pub fn target_database(&self, args: &Args<'_>) -> Option<u16> {
+        let index = match self.spec.name {
+            "move" => 2,
+            "copy" => (3..args.len()).rfind(|index| args.is_keyword(*index, "db"))? + 1,
+            _ => return None,
+        };
+        quoris_resp::parse_i64(args.try_get(index)?)?.try_into().ok()
+    }
+}

@@ -391,7 +391,7 @@ impl Database {
     }
 
     /// Like [`Database::slot_entries`], but includes staged entries.
-    pub(crate) fn slot_entries_with_staged(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
+    pub fn slot_entries_with_staged(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
         self.tables_of_slot(slot).flat_map(|table| self.table_entries(table))
     }
 

@@ -290,5 +290,6 @@ fn render_effect(effect: &Effect) -> String {
         Effect::Colocation => "colocation".to_owned(),
         Effect::Verify => "  verify\n".into(),
         Effect::Slots => "  slots\n".into(),
+        Effect::PartExecuted { id, .. } => format!("  part {id}\n"),
     }
 }

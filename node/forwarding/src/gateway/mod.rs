@@ -9,14 +9,17 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use quoris_config::KeyspaceEvents;
+use quoris_engine::transactions::request_id;
 use quoris_proto::forwarding::gateway_message::Body;
 use quoris_proto::forwarding::{self as wire, leader_message};
 use quoris_topology::ShardId;
+use quoris_transactions::TransactionId;
+use quoris_transactions::coordinator::{self, Coordinator};
 use tokio::time::Instant;
 
 pub use self::client::{Client, Environment, Route, Status, Target};
 pub use self::split::{ShardMerge, Split};
-pub use self::unit::{Effect, Failure, ForwardedTransaction, Part, UnitKind, Watch, WatchedSlot};
+pub use self::unit::{Effect, Failure, ForwardedTransaction, Part, UnitKind, Watch};
 use crate::channel::{Link, Sender};
 use crate::{ClientId, StreamError};
 
@@ -91,6 +94,8 @@ pub enum Event {
     Publication(wire::Publication),
     /// Call [`Forwarder::on_delivered`] with the last applied entry.
     DeliveryAwaited,
+    /// Pass it to [`Coordinator::on_reply`].
+    StepReply(TransactionId, wire::StepReply),
 }
 
 /// The outcomes of earlier requests, as a new stream reports them.
@@ -138,11 +143,13 @@ pub struct Forwarder {
     disconnected_at: Option<Instant>,
     /// The number of drains in progress.
     drains: u8,
+    coordinator: Coordinator,
     stats: Stats,
 }
 
 impl Forwarder {
-    pub fn new(own_shard: ShardId) -> Self {
+    /// `seed` is random.
+    pub fn new(own_shard: ShardId, seed: u64) -> Self {
         Forwarder {
             own_shard,
             sessions: BTreeMap::new(),
@@ -155,6 +162,7 @@ impl Forwarder {
             has_unfenced_write: false,
             disconnected_at: None,
             drains: 0,
+            coordinator: Coordinator::new(seed),
             stats: Stats::default(),
         }
     }
@@ -179,6 +187,12 @@ impl Forwarder {
             session: *session.id.get_or_insert(seed),
             epoch,
             previous_epoch: session.confirmed_epoch,
+            outstanding: self
+                .coordinator
+                .in_doubt(shard)
+                .map(request_id)
+                .map(|it| wire::RequestId { client: it.client, number: it.number })
+                .collect(),
             acl_version,
             feed: (shard != self.own_shard)
                 .then_some(wire::Feed { position: session.feed_position }),
@@ -194,6 +208,7 @@ impl Forwarder {
         stream.sender.close();
         if stream.is_confirmed {
             self.disconnected_at = Some(now);
+            self.coordinator.on_stream_lost(shard, now);
         }
         stream.is_confirmed
     }
@@ -224,7 +239,9 @@ impl Forwarder {
         shard: ShardId,
         message: wire::LeaderMessage,
     ) -> Result<Option<Event>, StreamError> {
-        use leader_message::Body::{AwaitedIndex, Ended, FeedIndex, Opened, Probe, Publication};
+        use leader_message::Body::{
+            AwaitedIndex, Ended, FeedIndex, KeyChanged, Opened, Probe, Publication, StepReply,
+        };
         let has_feed = shard != self.own_shard;
         match (message.body.ok_or(StreamError::InvalidMessage)?, self.stream(shard)) {
             (Opened(opened), None) => {
@@ -251,6 +268,8 @@ impl Forwarder {
                 message.position.inspect(|it| self.session(shard).feed_position = Some(*it));
                 return Ok(Some(Event::Publication(message)));
             }
+            (StepReply(reply), _) => return Ok(Some(Event::StepReply(message.client, reply))),
+            (KeyChanged(key), _) => self.coordinator.on_key_changed(Some(key)),
             (body, _) => return Ok(Some(Event::Client(message.client, body))),
         }
         Ok(None)
@@ -288,6 +307,7 @@ impl Forwarder {
         };
         if is_expired {
             (session.id, session.confirmed_epoch) = (None, 0);
+            self.coordinator.on_session_lost(shard);
             return settlement;
         }
         let stream = self.streams.iter_mut().find(|it| it.shard == shard).expect("it was opened");
@@ -295,11 +315,14 @@ impl Forwarder {
         stream.is_confirmed = true;
         for record in executed {
             let wire::RequestId { client, number } = record.id.unwrap_or_default();
-            stream.send(client, Body::Release(number));
+            if !self.coordinator.is_running(client) {
+                stream.send(client, Body::Release(number));
+            }
             settlement.records.insert((client, number), record);
         }
         self.has_unfenced_write &= shard != self.own_shard;
         self.stats.streams_opened += 1;
+        self.coordinator.on_stream_opened(shard);
         self.report_acl_version();
         settlement
     }
@@ -308,6 +331,7 @@ impl Forwarder {
     /// [unblocked](Client::unblock) the clients whose commands the users of `acl_version` deny.
     pub fn on_topology_changed(&mut self, acl_version: u64) {
         self.generation += 1;
+        self.coordinator.on_key_changed(None);
         self.acl_version = acl_version;
         self.report_acl_version();
     }
@@ -325,6 +349,22 @@ impl Forwarder {
         let own_shard = self.own_shard;
         for stream in self.confirmed_streams().filter(|it| it.shard != own_shard) {
             stream.send(0, Body::KeyspaceEvents(events.to_string()));
+        }
+    }
+
+    /// The caller must [poll](Coordinator::poll) it.
+    pub fn coordinator(&mut self) -> &mut Coordinator {
+        &mut self.coordinator
+    }
+
+    pub fn transaction_stats(&self) -> coordinator::Stats {
+        self.coordinator.stats()
+    }
+
+    /// Sends a step of the coordinator, unless the shard has no stream.
+    pub fn send_step(&mut self, shard: ShardId, id: TransactionId, step: wire::Step) {
+        if let Some(stream) = self.stream(shard) {
+            stream.send(id, Body::Step(step));
         }
     }
 

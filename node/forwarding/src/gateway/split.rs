@@ -10,7 +10,8 @@
 use std::collections::BTreeMap;
 
 use quoris_engine::{Args, SLOT_COUNT, Slot, SlotSet};
-use quoris_resp::{Protocol, Writer, encode_command, parse_i64, split_reply};
+use quoris_resp::encoded::{bulk, elements, integer};
+use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_topology::{ShardId, Topology};
 
 use super::Target;
@@ -46,8 +47,8 @@ pub(super) enum Next {
 
 /// The keys, slots or shards that a command must visit. `parts` holds those of the latest round.
 enum Coverage {
-    /// The keys at these argument indexes, each the first of `width` arguments.
-    Keys { width: usize, remaining: Vec<usize>, parts: Parts<Vec<usize>> },
+    /// The keys at these argument indexes.
+    Keys { remaining: Vec<usize>, parts: Parts<Vec<usize>> },
     /// These slots, starting with the lowest from `first`.
     Slots { first: u16, remaining: SlotSet, parts: Parts<SlotSet> },
     /// All shards, including those without slots. If one is `required`, the others may be skipped.
@@ -89,17 +90,17 @@ pub struct Split {
 }
 
 impl Split {
-    /// Splits a command whose keys have different slots. Returns `None` if it must be atomic.
-    pub fn by_key(name: &str, args: &Args<'_>, splits_writes: bool) -> Option<Self> {
-        let (width, merge) = match name {
-            "mget" => (1, Merge::ByKey(vec![Vec::new(); args.len() - 1])),
-            "exists" | "touch" => (1, Merge::Sum(0)),
-            "del" | "unlink" if splits_writes => (1, Merge::Sum(0)),
-            "mset" if splits_writes && args.len() % 2 == 1 => (2, Merge::Last),
+    /// Splits `WATCH`, or a read of a cluster that has no transactions across shards yet. Returns
+    /// `None` for other commands.
+    pub fn by_key(name: &str, args: &Args<'_>) -> Option<Self> {
+        let merge = match name {
+            "watch" => Merge::Last,
+            "mget" => Merge::ByKey(vec![Vec::new(); args.len() - 1]),
+            "exists" | "touch" => Merge::Sum(0),
             _ => return None,
         };
-        let remaining = (1..args.len()).step_by(width).collect();
-        Some(Split::new(Coverage::Keys { width, remaining, parts: Parts::new() }, merge))
+        let remaining = (1..args.len()).collect();
+        Some(Split::new(Coverage::Keys { remaining, parts: Parts::new() }, merge))
     }
 
     /// Splits a command for the owners of all slots. `RANDOMKEY` starts at a slot that depends on
@@ -203,16 +204,13 @@ impl Split {
         // Any reply can make the other parts unnecessary.
         let is_sequential = matches!(self.merge, Merge::FirstNotNull | Merge::FirstSuccess);
         let round: Vec<_> = match &mut self.coverage {
-            Coverage::Keys { width, remaining, parts } => {
+            Coverage::Keys { remaining, parts } => {
                 parts.clear();
                 for index in remaining {
                     let shard = owner(topology.colocation().slot_of(db, args.get(*index)));
                     parts.entry(shard).or_default().push(*index);
                 }
-                parts
-                    .iter()
-                    .map(|(shard, keys)| (*shard, Some(encode_part(args, keys, *width))))
-                    .collect()
+                parts.iter().map(|(shard, keys)| (*shard, Some(encode_part(args, keys)))).collect()
             }
             Coverage::Slots { remaining, .. } if remaining.is_empty() => Vec::new(),
             Coverage::Slots { first, remaining, parts } => {
@@ -370,10 +368,9 @@ impl Merge {
     }
 }
 
-/// Encodes the command with only these keys, each of which is the first of `width` arguments.
-fn encode_part(args: &Args<'_>, keys: &[usize], width: usize) -> Vec<u8> {
-    let indexes = keys.iter().flat_map(|index| *index..*index + width);
-    let arguments: Vec<_> = [0].into_iter().chain(indexes).map(|it| args.get(it)).collect();
+/// Encodes the command with only these keys.
+fn encode_part(args: &Args<'_>, keys: &[usize]) -> Vec<u8> {
+    let arguments: Vec<_> = [0].iter().chain(keys).map(|it| args.get(*it)).collect();
     let mut command = Vec::new();
     encode_command(&mut command, arguments.into_iter());
     command
@@ -386,23 +383,4 @@ fn parse_cursor(text: &[u8]) -> Option<u64> {
 /// A `SCAN` cursor has the slot in its low bits.
 fn slot_of_cursor(cursor: u64) -> Slot {
     Slot::new((cursor % SLOT_COUNT as u64) as u16).expect("the remainder is below the slot count")
-}
-
-/// Returns what follows the first line of a reply.
-fn body(reply: &[u8]) -> &[u8] {
-    reply.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default()
-}
-
-fn bulk(reply: &[u8]) -> &[u8] {
-    body(reply).strip_suffix(b"\r\n").unwrap_or_default()
-}
-
-fn integer(reply: &[u8]) -> Option<i64> {
-    parse_i64(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?)
-}
-
-/// Iterates over the encoded elements of an array.
-fn elements(reply: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let first = split_reply(body(reply));
-    std::iter::successors(first, |(_, rest)| split_reply(rest)).map(|(element, _)| element)
 }

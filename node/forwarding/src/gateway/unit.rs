@@ -3,8 +3,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use quoris_engine::{CommandError, Slot};
+use quoris_engine::CommandError;
 use quoris_shard_api::Transaction;
+use quoris_topology::ShardId;
 
 /// A command, transaction or ready reply. Each produces one reply to the client.
 pub(super) struct Unit {
@@ -41,26 +42,23 @@ impl Unit {
 }
 
 /// Where a client has watched keys since it last unwatched.
-#[derive(Clone, Copy)]
+#[derive(Clone, Default)]
 pub struct Watch {
-    /// The epoch of the stream that carried the first `WATCH`. No other stream has that key.
-    pub(super) epoch: u64,
-    /// `None` if the cluster had one shard.
-    pub(super) slot: Option<WatchedSlot>,
+    /// For each shard, the epoch of the stream that carried its first `WATCH`. No other stream has
+    /// that key.
+    pub(super) epochs: Vec<(ShardId, u64)>,
     pub(super) key_count: usize,
 }
 
 impl Watch {
     /// A key counts each time that it was watched, because only the leader keeps the names.
-    pub fn key_count(self) -> usize {
+    pub fn key_count(&self) -> usize {
         self.key_count
     }
-}
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct WatchedSlot {
-    pub slot: Slot,
-    pub colocation_version: u64,
+    pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> {
+        self.epochs.iter().map(|(shard, _)| *shard)
+    }
 }
 
 pub enum UnitKind {
@@ -70,8 +68,7 @@ pub enum UnitKind {
     Blocking {
         writes: bool,
     },
-    /// `WATCH`, with the slot by which it was routed.
-    Watch(Option<WatchedSlot>),
+    Watch,
     /// A node command that concerns the leader. The session table does not record it, so it is not
     /// sent again.
     Node,
@@ -84,9 +81,9 @@ pub enum UnitKind {
 impl UnitKind {
     /// The watched keys of a transaction.
     #[inline]
-    pub(super) fn watch(&self) -> Option<Watch> {
+    pub(super) fn watch(&self) -> Option<&Watch> {
         match self {
-            Self::Transaction(transaction) => transaction.watch,
+            Self::Transaction(transaction) => transaction.watch.as_ref(),
             _ => None,
         }
     }
@@ -95,7 +92,7 @@ impl UnitKind {
     pub fn writes(&self) -> bool {
         match self {
             Self::Write | Self::Node => true,
-            Self::Read | Self::Watch(_) | Self::Local | Self::Answered(_) => false,
+            Self::Read | Self::Watch | Self::Local | Self::Answered(_) => false,
             Self::Blocking { writes } => *writes,
             Self::Transaction(transaction) => transaction.writes,
         }

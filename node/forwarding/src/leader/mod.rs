@@ -13,6 +13,9 @@ use quoris_proto::forwarding::leader_message::Body;
 use quoris_proto::forwarding::unblock::Reason;
 use quoris_proto::forwarding::{self as wire, gateway_message};
 use quoris_shard_api::UnblockReason;
+use quoris_transactions::TransactionId;
+use quoris_transactions::locks::LockId;
+use quoris_transactions::participant::Origin;
 use quoris_types::{RaftId, Term};
 use tokio::time::Instant;
 
@@ -41,6 +44,8 @@ pub enum Event {
     KeyspaceEvents,
     /// The gateway's subscribers have the messages of the log up to this entry.
     Delivered(u64),
+    /// Pass it to the shard's participant.
+    Step(wire::Step),
 }
 
 /// A gateway's stream. It is valid for one epoch and one term. Once it is closed, none of its proxies
@@ -140,6 +145,7 @@ impl Stream {
             Some(Body::Settings(settings)) => Event::Configure(settings),
             Some(Body::DeliveredIndex(index)) => Event::Delivered(index),
             Some(Body::Closed(_)) => Event::Closed,
+            Some(Body::Step(step)) => Event::Step(step),
             Some(Body::Unblock(wire::Unblock { reason })) => Event::Unblock(match reason {
                 Some(Reason::Timeout(_)) => UnblockReason::Timeout,
                 Some(Reason::Error(text)) => UnblockReason::Error(CommandError::text(text)),
@@ -223,6 +229,13 @@ impl Stream {
         self.leader_acl_version = version;
         let is_outdated = self.gateway_acl_version < version;
         self.outdated_since = is_outdated.then(|| self.outdated_since.unwrap_or(now));
+    }
+
+    /// Whether commands may run that the gateway has checked with this version of the ACL users.
+    #[inline]
+    pub fn permits(&self, acl_version: u64) -> bool {
+        // The gateway's report of a later version can overtake a large request.
+        acl_version >= self.leader_acl_version.max(self.gateway_acl_version)
     }
 
     /// Since when the gateway has lacked this node's ACL users.
@@ -309,6 +322,18 @@ impl Stream {
     /// The gateway's node.
     pub fn node(&self) -> RaftId {
         self.node
+    }
+
+    pub fn origin(&self) -> Origin {
+        Origin { session: self.session, epoch: self.epoch }
+    }
+
+    pub fn send_step_reply(&mut self, id: TransactionId, reply: wire::StepReply) {
+        self.send(id, Body::StepReply(reply));
+    }
+
+    pub fn send_key_changed(&mut self, key: LockId) {
+        self.push(0, Body::KeyChanged(key));
     }
 
     pub fn term(&self) -> Term {

@@ -64,6 +64,7 @@ impl Proxy {
         let elapsed = Duration::from_millis(request.elapsed_ms);
         self.request = Some(ForwardedRequest { marker, term: stream.term, elapsed });
         (self.commands, self.acl_version) = (commands, request.acl_version);
+        self.has_published = request.awaits_delivery;
         self.assumption = match request.ownership {
             Some(ownership) => Assumption::Ownership(ownership),
             None if request.is_routed => Assumption::None,
@@ -107,9 +108,7 @@ impl Proxy {
         holds: impl FnOnce(&Assumption) -> bool,
     ) -> Option<Bytes> {
         let commands = std::mem::take(&mut self.commands);
-        // The gateway's report of a later version can overtake a large request.
-        let is_permitted =
-            self.acl_version >= stream.leader_acl_version.max(stream.gateway_acl_version);
+        let is_permitted = stream.permits(self.acl_version);
         (!commands.is_empty() && is_permitted && holds(&self.assumption)).then_some(commands)
     }
 

@@ -37,7 +37,7 @@ impl Requirement {
             | ("slowlog" | "commandlog", "len")
             | ("script" | "function", "kill" | "stats")
             | ("", "shutdown" | "lastsave" | "replconf") => Self::None,
-            ("cluster", "backup" | "backupinfo" | "backupdata" | "backupdone")
+            ("cluster", "backup" | "backupinfo" | "backuppause" | "backupdata" | "backupdone")
             | ("", "save" | "bgsave") => Self::Backup,
             ("cluster", "drain" | "undrain" | "failover")
             | ("slowlog" | "commandlog", "get")

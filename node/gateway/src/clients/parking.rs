@@ -162,6 +162,7 @@ impl ParkedClients {
             | ConnectionState::FirstAttempt
             | ConnectionState::Forwarding
             | ConnectionState::Delivery
+            | ConnectionState::Locked
             | ConnectionState::AsyncCommand { .. }
             | ConnectionState::Blocked { .. } => {}
         }

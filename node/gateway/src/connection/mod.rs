@@ -333,6 +333,7 @@ impl Connection<'_> {
             ConnectionState::Ready
                 | ConnectionState::Batch
                 | ConnectionState::InFlight
+                | ConnectionState::Locked
                 | ConnectionState::Delivery
                 | ConnectionState::Lease
                 | ConnectionState::Expiry

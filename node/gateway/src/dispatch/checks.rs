@@ -24,7 +24,8 @@
 use quoris_engine::scripting::NO_REPLICAS;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, version};
-use quoris_shard_api::{Condition, ItemKind, Keys, Transaction};
+use quoris_shard_api::{Condition, ItemKind, Keys, LockSubject, Transaction};
+use quoris_transactions::locks;
 
 use super::run::Runner;
 use crate::gateway::chunk::ParsedCommand;
@@ -77,7 +78,7 @@ impl Access {
 }
 
 impl Runner<'_> {
-    /// Checks the slots, the lease, the state that a read would see, the followers and the memory.
+    /// Checks the slots, the lease, the state that a read would see, the locks, the followers and the memory.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub(super) fn check<const IS_DIRECT: bool>(
@@ -113,6 +114,9 @@ impl Runner<'_> {
                 }
             }
         }
+        if !IS_DIRECT && self.state.has_locks {
+            self.check_locks(subject)?;
+        }
         if !IS_DIRECT && access.writes && !gateway.min_replicas.is_met() {
             self.check_min_replicas(subject)?;
         }
@@ -132,7 +136,10 @@ impl Runner<'_> {
         self.is_unconstrained = session.auth.is_unrestricted()
             && session.standalone().is_none()
             && !(session.is_subscriber() || session.is_in_multi())
-            && !(state.is_loading || state.is_running_script || state.is_speculative)
+            && !(state.is_loading
+                || state.is_running_script
+                || state.is_speculative
+                || state.has_locks)
             && session.waits.read_retry_at.get().is_none()
             && !gateway.routing.has_master()
             && gateway.min_replicas.is_met()
@@ -177,6 +184,28 @@ impl Runner<'_> {
             return Err(self.wait(ConnectionState::Expiry));
         }
         Ok(())
+    }
+
+    /// Delays a request whose keys a transaction across shards has locked.
+    #[inline(never)]
+    fn check_locks(&self, subject: Subject<'_>) -> Checked {
+        let subject = match subject {
+            Subject::Command { .. } if self.session.is_in_multi() => return Ok(()),
+            Subject::Command { entry, parsed, input } => LockSubject::Command {
+                command: entry,
+                args: parsed.args(input),
+                db: self.session.options.db.get(),
+            },
+            Subject::Transaction { transaction, conditions, .. } => {
+                LockSubject::Transaction(transaction, conditions)
+            }
+        };
+        match self.gateway.service.lock(self.session.id, subject, !self.has_joined_batch) {
+            locks::Access::Granted => Ok(()),
+            _ if self.has_joined_batch => Err(Refusal::Wait(ConnectionState::Batch)),
+            locks::Access::Queued => Err(Refusal::Wait(ConnectionState::Locked)),
+            locks::Access::Stuck => Err(self.wait(ConnectionState::Leader)),
+        }
     }
 
     /// Whether this node decides when keys expire.

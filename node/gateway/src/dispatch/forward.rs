@@ -47,8 +47,10 @@ impl Runner<'_> {
                 UnitKind::Write
             }
             _ if entry.multi_role == MultiRole::Watch && !self.session.is_in_multi() => {
-                UnitKind::Watch(None)
+                UnitKind::Watch
             }
+            // A script across shards runs on its gateway, which need not be a leader.
+            _ if self.state.is_running_script && entry.command.spec.name == "kill" => return None,
             _ if entry.runs_on_leader() => UnitKind::Node,
             _ => return self.wait_for_own_writes(entry),
         };
@@ -209,7 +211,7 @@ impl Runner<'_> {
     ) -> StepResult {
         let queued = self.session.transaction.borrow();
         let transaction = queued.as_ref().expect("EXEC was preceded by MULTI");
-        let watch = client.borrow().watch();
+        let watch = client.borrow().watch().cloned();
         let has_checks = watch.is_some() || args.len() > 1;
         let is_local = !has_checks && !transaction.needs_data() && !self.observes_data(transaction);
         // The leader checks watched keys only at the start of a request, and later commands must

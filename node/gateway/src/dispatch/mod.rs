@@ -69,6 +69,9 @@ pub(crate) fn process_input(
     let mut runner = Runner::new(gateway, session, now);
     let (progress, park_reason) =
         dispatch_commands(gateway, session, input, &mut runner, &mut output);
+    if runner.state.has_locks && progress.consumed > 0 && park_reason != ConnectionState::Locked {
+        gateway.service.unlock(session.id);
+    }
     let has_batch = runner.finish();
     session.activity.running_bytes.set(0);
     let has_output = !output.is_empty();

@@ -18,6 +18,7 @@ use quoris_shard_api::parse_spans;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::forwarding::participant;
 use crate::gateway::Gateway;
 use crate::hooks::Outcome;
 use crate::registry::Scope;
@@ -42,6 +43,17 @@ impl GatewayHandler for Calls {
             Body::Monitor(_) => gateway.instruments.open_monitor_feed(),
             Body::Invalidations(batch) => {
                 stream::iter([gateway.tracking.redirects.deliver(&batch)]).boxed_local()
+            }
+            Body::Resolve(request) => {
+                let (mut sender, output) = oneshot::channel();
+                Rc::clone(&gateway.tasks).spawn_later(async move {
+tokio::select! {
+    biased;
+    () = sender.closed() => {}
+    answer = participant::answer(&gateway, request) => drop(sender.send(answer)),
+}
+});
+                stream::once(output).flat_map(|it| stream::iter(it.ok().flatten())).boxed_local()
             }
             Body::Command(command) => {
                 let (sender, output) = oneshot::channel();

@@ -10,6 +10,8 @@ use quoris_engine::{Args, CommandError};
 use quoris_forwarding::gateway::{Effect, Failure, Part, Status};
 use quoris_resp::{Writer, split_reply};
 use quoris_shard_api::{Client as _, ItemKind, Request, Transaction, parse_spans};
+use quoris_topology::ShardId;
+use quoris_types::LogIndex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -145,6 +147,15 @@ fn reply(gateway: &Gateway, session: &Rc<Session>, bytes: usize, write: impl FnO
     gateway.clients.restore_output(session, output);
     gateway.clients.count_output(session, capacity);
     gateway.clients.flusher.mark_dirty(session);
+}
+
+/// Notes that the client's latest write to `shard` is at or before `log_index`.
+#[inline]
+pub(super) fn record_write(gateway: &Gateway, session: &Session, shard: ShardId, log_index: u64) {
+    session.record_write(shard);
+    if shard == gateway.forwarder.borrow().own_shard() {
+        session.last_write_index.set(Some(LogIndex(log_index)));
+    }
 }
 
 fn error_of(failure: Failure) -> CommandError {

@@ -201,12 +201,15 @@ impl StreamTask {
             (Event::Delivered(index), _) => {
                 gateway.pubsub.acknowledge_log(self.stream.borrow().node(), index);
             }
+            (Event::Step(step), _) => {
+                super::participant::on_step(gateway, &self.stream, &self.proxies, client, step)
+            }
             (Event::ServeBlocked, _) => gateway.service.retry_blocked(),
             (Event::KeyspaceEvents, _) => feed::update_notifications(gateway),
             (Event::Closed, _) => {
                 self.proxies.remove(&client).inspect(|proxy| proxy.transport.kill());
                 // A client without writes has nothing to release, and costs no log entry.
-                if gateway.service.sessions().has_record(self.session, client)
+                if gateway.service.sessions().find(self.session, client).is_some()
                     || !gateway.service.is_idle()
                 {
                     self.stream.borrow_mut().release(RequestId { client, number: u64::MAX });
@@ -221,6 +224,7 @@ impl Drop for StreamTask {
         self.stream.borrow_mut().close();
         self.proxies.values().for_each(|proxy| proxy.transport.kill());
         self.gateway.pubsub.acknowledge_log(self.stream.borrow().node(), u64::MAX);
+        self.gateway.service.on_stream_closed(self.stream.borrow().origin());
         let mut streams = self.gateway.inbound_streams.borrow_mut();
         if streams.get(&self.session).is_some_and(|it| Rc::ptr_eq(it, &self.stream)) {
             streams.remove(&self.session);

@@ -1,16 +1,18 @@
 //! Drives the state machines of [`quoris_forwarding`], which describes the protocol.
 //!
-//! | Side | Streams | One client |
-//! |---|---|---|
-//! | gateway | [`outbound`] | [`client`], [`route`] |
-//! | leader | [`inbound`], [`feed`] | [`proxy`] |
+//! | Side | Streams | One client | Transactions across shards |
+//! |---|---|---|---|
+//! | gateway | [`outbound`] | [`client`], [`route`] | [`coordinator`] |
+//! | leader | [`inbound`], [`feed`] | [`proxy`] | [`participant`] |
 //!
 //! A machine is borrowed for one call, and never while a command runs.
 
 mod client;
+mod coordinator;
 pub(crate) mod feed;
 mod inbound;
 mod outbound;
+pub(crate) mod participant;
 mod proxy;
 mod route;
 
@@ -33,7 +35,9 @@ const CHUNK_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) fn start_tasks(gateway: &Rc<Gateway>, tasks: &mut JoinSet<()>) {
     tasks.spawn_local(inbound::expire_sessions(Rc::clone(gateway)));
+    tasks.spawn_local(participant::resolve_overdue(Rc::clone(gateway)));
     if gateway.ports.get().main_standalone() != 0 {
+        tasks.spawn_local(coordinator::run(Rc::clone(gateway)));
         tasks.spawn_local(outbound::maintain_streams(Rc::clone(gateway)));
         tasks.spawn_local(outbound::retry_held_clients(Rc::clone(gateway)));
     }

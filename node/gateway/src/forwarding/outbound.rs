@@ -13,7 +13,7 @@ use quoris_forwarding::{Link, Reassembly};
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::leader_message::Body;
 use quoris_topology::ShardId;
-use quoris_types::{LogIndex, RaftId};
+use quoris_types::RaftId;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,6 +33,7 @@ pub(super) async fn maintain_streams(gateway: Rc<Gateway>) {
         for (shard, task) in running.extract_if(.., |shard, _| is_removed(shard)) {
             task.abort();
             close_stream(&gateway, shard);
+            gateway.forwarder.borrow_mut().coordinator().on_session_lost(shard);
             update_clients(&gateway, gateway.clients.list(), |_, client, forwarder| {
                 client.on_shard_removed(forwarder, shard)
             });
@@ -146,6 +147,9 @@ async fn run_stream(
                     let kind = if message.sharded { Kind::Shard } else { Kind::Channel };
                     gateway.pubsub.deliver_from_feed(kind, (&message.channel, &message.payload));
                 }
+                Some(Event::StepReply(id, reply)) => {
+                    forwarder.borrow_mut().coordinator().on_reply(shard, id, reply, Instant::now());
+                }
                 Some(Event::DeliveryAwaited) => feed::report_delivery(gateway),
                 None => {}
             }
@@ -172,7 +176,11 @@ async fn connect(
         cluster_id: view.cluster_id(),
         from: view.raft_id(),
         to: leader,
-        outstanding: held_clients(gateway).into_iter().filter_map(in_doubt).collect(),
+        outstanding: held_clients(gateway)
+            .into_iter()
+            .filter_map(in_doubt)
+            .chain(open.outstanding)
+            .collect(),
         ..open
     };
     let frames = stream::poll_fn(move |cx| forwarder.borrow_mut().poll_frame(epoch, cx));
@@ -193,10 +201,7 @@ fn on_client_message(gateway: &Rc<Gateway>, shard: ShardId, client: u64, body: B
     let Some(session) = gateway.clients.get(client) else { return };
     let Some(client) = session.standalone() else { return };
     if let Body::Response(wire::Response { log_index: log_index @ 1.., .. }) = body {
-        session.record_write(shard);
-        if shard == gateway.forwarder.borrow().own_shard() {
-            session.last_write_index.set(Some(LogIndex(log_index)));
-        }
+        super::client::record_write(gateway, &session, shard, log_index);
     }
     client.borrow_mut().on_message(&mut gateway.forwarder.borrow_mut(), shard, body);
     advance(gateway, &session);

@@ -5,14 +5,16 @@ use std::ops::Deref;
 use bytes::Bytes;
 use quoris_engine::commands::check_sort_pattern_slots;
 use quoris_engine::{Args, CommandError, Slot};
-use quoris_forwarding::gateway::{Environment, Forwarder, Route, Split, Target, WatchedSlot};
+use quoris_forwarding::gateway::{Environment, Forwarder, Route, Split, Target};
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::tracking::Mode as WireMode;
 use quoris_resp::{parse_i64, split_reply};
 use quoris_shard_api::{Client as _, parse_spans};
 use quoris_topology::format::Liveness;
 use quoris_topology::{ShardId, Topology};
+use quoris_transactions::coordinator::Options;
 use quoris_types::colocation::Colocation;
+use quoris_types::version;
 use tokio::time::Instant;
 
 use crate::clients::OUTPUT_PAUSE_BYTES;
@@ -28,6 +30,28 @@ use crate::session::{Mode, Session};
 pub(super) struct ClientView<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) session: &'a Session,
+}
+
+const TOO_LARGE: CommandError =
+    CommandError::fixed("CROSSSLOT Keys on different shards have too much data for one request");
+
+impl ClientView<'_> {
+    /// Counts a unit that gets `error`, and adds the colocation rule that would allow it.
+    fn with_rule(&self, error: CommandError, commands: &[u8], db: u16) -> CommandError {
+        let topology = self.topology();
+        let mut extent = Extent::of(self.gateway, commands, db, &topology);
+        if extent.has_several_databases {
+            return error;
+        }
+        if extent.has_all_slots || !extent.keys.is_cross_slot() {
+            // The prefix of unnamed and of watched keys is not known.
+            extent.keys.add(db, b"");
+        }
+        cross_slot::with_rule(
+            &error,
+            &self.gateway.cross_slot.record(&extent.keys, db, extent.command_name()),
+        )
+    }
 }
 
 impl Environment for ClientView<'_> {
@@ -47,15 +71,13 @@ impl Environment for ClientView<'_> {
         self.gateway.check_membership().err()
     }
 
-    fn route(
-        &self,
-        forwarder: &Forwarder,
-        commands: &[u8],
-        db: u16,
-        watched: Option<WatchedSlot>,
-    ) -> Route {
+    fn has_transactions(&self) -> bool {
+        self.gateway.has_transactions()
+    }
+
+    fn route(&self, forwarder: &Forwarder, commands: &[u8], db: u16, watched: &[ShardId]) -> Route {
         let (gateway, topology) = (self.gateway, self.topology());
-        let mut extent = Extent::of(gateway, commands, db, topology.colocation());
+        let mut extent = Extent::of(gateway, commands, db, &topology);
         // The scripts of a colocated database run on one shard, and must not depend on the others.
         if extent.last.is_some_and(loads_script)
             && let Some(slot) = topology.colocation().database_slot(db)
@@ -70,32 +92,44 @@ impl Environment for ClientView<'_> {
         if let Some(split) = extent.split(gateway, commands) {
             return Route::Split(Box::new(split));
         }
-        extent.default_slot = watched.map(|it| it.slot).or(extent.default_slot);
-        let is_other_slot = |slot| watched.is_some_and(|it| it.slot != slot);
-        if extent.is_cross_slot() || extent.keys.slot().is_some_and(is_other_slot) {
-            if extent.has_several_databases {
-                return Route::Refused(node_error::CROSS_SLOT);
-            }
-            if watched.is_some() && !extent.is_cross_slot() {
-                // The prefix of the watched keys is not known.
-                extent.keys.add(db, b"");
-            }
-            let scope = gateway.cross_slot.record(&extent.keys, db, extent.command_name());
-            return Route::Refused(cross_slot::error(&scope));
-        }
-        let Some(shard) = extent.shard(gateway, &topology) else {
+        let is_free = extent.keys.slot().is_none() && !watched.is_empty();
+        let Some(shard) = is_free.then(|| watched[0]).or_else(|| extent.shard(gateway)) else {
             return Route::Refused(Route::unassigned());
         };
-        let colocation_version = topology.colocation().version;
-        let slot = extent.keys.slot().map(|slot| WatchedSlot { slot, colocation_version });
-        Route::Shard(Target { shard, needs_ownership: extent.needs_ownership }, slot)
+        if !extent.is_distributed(gateway) && watched.iter().all(|it| *it == shard) {
+            Route::Shard(Target { shard, needs_ownership: extent.needs_ownership })
+        } else if gateway.has_transactions() && !extent.has_all_slots {
+            Route::Transaction
+        } else {
+            Route::Refused(self.cross_slot_error(commands, db))
+        }
+    }
+
+    fn cross_slot_error(&self, commands: &[u8], db: u16) -> CommandError {
+        self.with_rule(node_error::CROSS_SLOT, commands, db)
+    }
+
+    fn too_large_error(&self, commands: &[u8], db: u16) -> CommandError {
+        self.with_rule(TOO_LARGE, commands, db)
+    }
+
+    fn transaction_options(&self, has_caching_override: bool) -> Options {
+        let is_tracked = self
+            .session
+            .tracking
+            .borrow()
+            .as_ref()
+            .is_some_and(|it| it.tracks(has_caching_override));
+        Options { is_tracked, no_touch: self.session.options.no_touch.get(), ..Options::default() }
     }
 
     fn shard_of(&self, commands: &[u8], db: u16) -> Option<ShardId> {
         let topology = self.topology();
-        let extent = Extent::of(self.gateway, commands, db, topology.colocation());
-        let slot =
-            extent.keys.slot().filter(|_| !extent.is_cross_slot() && !extent.needs_ownership);
+        let extent = Extent::of(self.gateway, commands, db, &topology);
+        let slot = extent
+            .keys
+            .slot()
+            .filter(|_| !extent.is_distributed(self.gateway) && !extent.needs_ownership);
         topology.shard_of(slot?).map(|shard| shard.id)
     }
 
@@ -154,6 +188,10 @@ impl Environment for ClientView<'_> {
 }
 
 impl Gateway {
+    fn has_transactions(&self) -> bool {
+        self.cluster.versions.active() >= version::TRANSACTIONS
+    }
+
     /// Sends the settings of a standalone client to its proxies.
     pub(crate) fn forward_settings(&self, session: &Session) {
         if let Some(client) = session.standalone().filter(|_| !session.is_closed()) {
@@ -165,8 +203,10 @@ impl Gateway {
     /// On one shard, counts a command or transaction that a second shard would make fail.
     pub(crate) fn record_if_cross_slot(&self, commands: &[u8], db: u16) {
         let topology = self.cluster.view.topology();
-        let extent = Extent::of(self, commands, db, topology.colocation());
-        if extent.is_cross_slot() && extent.split(self, commands).is_none() {
+        let extent = Extent::of(self, commands, db, &topology);
+        let is_refused = extent.has_all_slots
+            || extent.keys.is_cross_slot() && (extent.needs_ownership || !self.has_transactions());
+        if is_refused && extent.split(self, commands).is_none() {
             self.cross_slot.record(&extent.keys, db, extent.command_name());
         }
     }
@@ -184,8 +224,11 @@ fn reaches_all_shards(gateway: &Gateway, forwarder: &Forwarder, topology: &Topol
 }
 
 /// The data that a command or transaction concerns.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Extent<'a> {
+    topology: &'a Topology,
     keys: KeySet<'a>,
+    is_cross_shard: bool,
     /// The slot to use if there are no keys. Without one, any shard will do.
     default_slot: Option<Slot>,
     /// A command concerns all keys of a colocated database.
@@ -205,10 +248,13 @@ impl<'a> Extent<'a> {
         gateway: &'a Gateway,
         mut commands: &'a [u8],
         first_db: u16,
-        colocation: &'a Colocation,
+        topology: &'a Topology,
     ) -> Self {
+        let colocation = topology.colocation();
         let mut extent = Extent {
+            topology,
             keys: KeySet::new(colocation),
+            is_cross_shard: false,
             default_slot: None,
             needs_ownership: false,
             has_all_slots: false,
@@ -227,9 +273,10 @@ impl<'a> Extent<'a> {
             let mut add = |db, index: usize| {
                 has_keys = true;
                 extent.add_database(db);
-                extent
-                    .keys
-                    .add(db, &command[spans[index].start as usize..][..spans[index].len as usize]);
+                extent.add_key(
+                    db,
+                    &command[spans[index].start as usize..][..spans[index].len as usize],
+                );
             };
             match entry.multi_role {
                 MultiRole::Select => db = parse_i64(&args[1]).map_or(db, |number| number as u16),
@@ -245,6 +292,12 @@ impl<'a> Extent<'a> {
             }
         }
         extent
+    }
+
+    fn add_key(&mut self, db: u16, key: &'a [u8]) {
+        let (slot, owner) =
+            (self.keys.add(db, key), |slot| self.topology.shard_of(slot).map(|it| it.id));
+        self.is_cross_shard |= self.keys.slot().is_some_and(|first| owner(first) != owner(slot));
     }
 
     fn add_database(&mut self, db: u16) {
@@ -263,7 +316,7 @@ impl<'a> Extent<'a> {
         if (is_script || looks_up_script || concerns_database)
             && colocation.database_slot(db).is_some()
         {
-            self.keys.add(db, b"");
+            self.add_key(db, b"");
             self.needs_ownership |= concerns_database;
         } else if is_script {
             // All gateways choose the same shard, so that `EVALSHA` finds the script of an `EVAL`.
@@ -273,8 +326,11 @@ impl<'a> Extent<'a> {
         }
     }
 
-    fn is_cross_slot(&self) -> bool {
-        self.has_all_slots || self.keys.is_cross_slot()
+    /// Whether no single shard may run it.
+    fn is_distributed(&self, gateway: &Gateway) -> bool {
+        self.has_all_slots
+            || self.is_cross_shard
+            || self.keys.is_cross_slot() && !gateway.has_transactions()
     }
 
     fn command_name(&self) -> &'static str {
@@ -284,14 +340,14 @@ impl<'a> Extent<'a> {
     /// Returns the split of a single command that concerns several shards, if it has one.
     fn split(&self, gateway: &Gateway, command: &[u8]) -> Option<Split> {
         let entry = self.last.filter(|entry| entry.multi_role != MultiRole::Exec)?;
-        if self.keys.slot().is_some() && !self.keys.is_cross_slot() {
+        let splits_keys = entry.multi_role == MultiRole::Watch || !gateway.has_transactions();
+        if self.keys.slot().is_some() && !(splits_keys && self.keys.is_cross_slot()) {
             return None;
         }
         let spans = parse_spans(command);
         let args = Args::new(command, &spans);
         if self.keys.is_cross_slot() {
-            let splits_writes = gateway.config.borrow().standalone_split_writes();
-            return Split::by_key(entry.command.spec.name, &args, splits_writes);
+            return Split::by_key(entry.command.spec.name, &args);
         }
         let first_argument = args.try_get(1 + usize::from(entry.container.is_some()));
         match entry.scope {
@@ -304,9 +360,9 @@ impl<'a> Extent<'a> {
     }
 
     /// Returns `None` if its slot has no owner.
-    fn shard(&self, gateway: &Gateway, topology: &Topology) -> Option<ShardId> {
+    fn shard(&self, gateway: &Gateway) -> Option<ShardId> {
         match self.keys.slot().or(self.default_slot) {
-            Some(slot) => topology.shard_of(slot).map(|shard| shard.id),
+            Some(slot) => self.topology.shard_of(slot).map(|shard| shard.id),
             None => Some(gateway.cluster.view.shard_id()),
         }
     }

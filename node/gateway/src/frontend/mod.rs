@@ -9,11 +9,15 @@ use std::rc::Rc;
 use quoris_engine::effects::Effect;
 use quoris_engine::scripting::Caller;
 use quoris_engine::{Interests, ReadParams, Result};
+use quoris_forwarding::leader::Stream;
 use quoris_resp::Protocol;
 use quoris_shard_api::{
     BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, CommandInfo, ForwardedRequest,
     Frontend, ServiceOptions, ShardEvent, UnblockReason,
 };
+use quoris_transactions::TransactionId;
+use quoris_transactions::locks::LockId;
+use quoris_transactions::participant::{Origin, StepReply};
 use tokio::time::Instant;
 
 use self::replies::Replies;
@@ -168,6 +172,20 @@ impl Frontend for Gateway {
         }
     }
 
+    fn on_locks_available(&self, client: ClientId) -> bool {
+        let waiting =
+            self.clients.get_any(client).filter(|it| it.state() == ConnectionState::Locked);
+        waiting.inspect(|session| session.unpark()).is_some()
+    }
+
+    fn on_step_reply(&self, origin: Origin, id: TransactionId, reply: StepReply) {
+        self.with_stream(origin, |stream| stream.send_step_reply(id, reply));
+    }
+
+    fn on_key_changed(&self, origin: Origin, key: LockId) {
+        self.with_stream(origin, |stream| stream.send_key_changed(key));
+    }
+
     #[inline]
     fn replicate(&self, stream_bytes: &[u8]) {
         self.redis_replicas.feed(stream_bytes);
@@ -239,6 +257,14 @@ impl Frontend for Gateway {
 }
 
 impl Gateway {
+    fn with_stream(&self, origin: Origin, send: impl FnOnce(&mut Stream)) {
+        let streams = self.inbound_streams.borrow();
+        let stream = streams.get(&origin.session).map(|it| it.borrow_mut());
+        if let Some(mut stream) = stream.filter(|it| it.origin() == origin && !it.is_closed()) {
+            send(&mut stream);
+        }
+    }
+
     /// Resumes a connection whose batch has been answered. If the client has blocked meanwhile, only
     /// sends the replies to its earlier commands.
     #[inline]

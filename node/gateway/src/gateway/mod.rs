@@ -68,7 +68,12 @@ pub struct Gateway {
     pub(crate) client_held: Notify,
     /// Signals that a shard may have another leader.
     pub(crate) leader_changed: Notify,
+    /// The requests that several shards refuse.
     pub cross_slot: CrossSlotStats,
+    /// The requests across shards that have waited for another one.
+    pub contended: CrossSlotStats,
+    /// Those that have copied large values.
+    pub large_copies: CrossSlotStats,
     /// On the leader, the streams of gateways by session.
     pub(crate) inbound_streams: RefCell<BTreeMap<u64, Rc<RefCell<leader::Stream>>>>,
     pub acl: Acl,
@@ -93,7 +98,7 @@ pub struct Gateway {
     /// Size limits for parsing requests.
     pub(crate) limits: Cell<Limits>,
     /// Whether reads update eviction metadata, which depends on `maxmemory-policy`.
-    reads_touch_keys: Cell<bool>,
+    pub(crate) reads_touch_keys: Cell<bool>,
     /// Random seed of the most recent read. Consecutive seeds produce unrelated sequences.
     read_seed: Cell<u64>,
 }
@@ -180,7 +185,10 @@ impl Gateway {
             let service = new_service(gateway.clone(), &registry, script_hooks.clone());
             let clients =
                 Rc::new(Clients::new(config.clone(), stats.clone(), service.clone(), limits));
-            let forwarder = Rc::new(RefCell::new(Forwarder::new(cluster.view.shard_id())));
+            let forwarder = Rc::new(RefCell::new(Forwarder::new(
+                cluster.view.shard_id(),
+                cluster.peers.next_seed(),
+            )));
             let hub = Rc::new(Hub::new(clients.clone()));
             let instruments = Rc::new(Instruments::new(
                 &config.borrow(),
@@ -231,6 +239,8 @@ impl Gateway {
                 client_held: Notify::new(),
                 leader_changed: Notify::new(),
                 cross_slot: CrossSlotStats::default(),
+                contended: CrossSlotStats::default(),
+                large_copies: CrossSlotStats::default(),
                 inbound_streams: RefCell::default(),
                 config,
                 registry,
@@ -331,7 +341,9 @@ impl Gateway {
         }
         if self.notifications.is_keymiss_enabled() {
             self.notifications.notify_misses(
-                executed,
+                executed.entry,
+                &executed.args,
+                executed.db,
                 &*self.service,
                 self.expiry_ms(self.service.now_ms()),
             );

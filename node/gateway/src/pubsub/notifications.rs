@@ -9,11 +9,12 @@ use std::io::Write as _;
 use std::rc::Rc;
 
 use quoris_config::{Config, KeyspaceEvents};
+use quoris_engine::Args;
 use quoris_engine::effects::EventClass;
 use quoris_engine::{KeyState, Run};
+use quoris_shard_api::CommandInfo;
 use quoris_shard_api::Reads;
 
-use crate::observe::ExecutedCommand;
 use crate::pubsub::Hub;
 use crate::session::{Kind, Session};
 
@@ -156,21 +157,22 @@ impl Notifications {
     #[cold]
     pub(crate) fn notify_misses(
         &self,
-        executed: &ExecutedCommand<'_>,
+        definition: &CommandInfo,
+        args: &Args<'_>,
+        db: u16,
         shard: &dyn Reads,
         now_ms: u64,
     ) {
-        let definition = &executed.entry;
         let name = definition.container.unwrap_or(definition.command.spec.name);
         if !matches!(definition.command.run, Run::Read(_)) || NO_KEYMISS_COMMANDS.contains(&name) {
             return;
         }
         // The closure always returns false, so that every key is visited.
-        definition.any_key(&executed.args, |index| {
-            let key = executed.args.get(index);
-            let state = shard.key_state(executed.db, key, now_ms);
+        definition.any_key(args, |index| {
+            let key = args.get(index);
+            let state = shard.key_state(db, key, now_ms);
             if matches!(state, Some(KeyState::Missing | KeyState::Expired)) {
-                self.publish_key_event(KeyspaceEvents::KEY_MISS, "keymiss", executed.db, key);
+                self.publish_key_event(KeyspaceEvents::KEY_MISS, "keymiss", db, key);
             }
             false
         });

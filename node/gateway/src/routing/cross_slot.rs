@@ -8,8 +8,6 @@ use quoris_engine::{CommandError, Slot};
 use quoris_topology::health::CrossSlotCount;
 use quoris_types::colocation::{Colocation, PREFIX_BYTES_MAX, Scope};
 
-use crate::registry::node_error;
-
 /// The limit on the prefixes that are counted. Further requests count for their database.
 const PREFIXES_MAX: usize = 64;
 
@@ -27,16 +25,18 @@ impl<'a> KeySet<'a> {
         KeySet { colocation, first: None, is_cross_slot: false, common_prefix: &[] }
     }
 
-    pub(crate) fn add(&mut self, db: u16, key: &'a [u8]) {
+    /// Returns the key's slot.
+    pub(crate) fn add(&mut self, db: u16, key: &'a [u8]) -> Slot {
         let slot = self.colocation.slot_of(db, key);
         let Some((first_slot, _)) = self.first else {
             self.first = Some((slot, db));
             self.common_prefix = &key[..key.len().min(PREFIX_BYTES_MAX)];
-            return;
+            return slot;
         };
         self.is_cross_slot |= slot != first_slot;
         let len = self.common_prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
         self.common_prefix = &self.common_prefix[..len];
+        slot
     }
 
     /// The slot of the first key.
@@ -101,11 +101,7 @@ impl CrossSlotStats {
     }
 }
 
-/// `CROSSSLOT …`, with the command that adds the rule for `scope`.
-pub(crate) fn error(scope: &Scope) -> CommandError {
-    with_rule(&node_error::CROSS_SLOT, scope)
-}
-
+/// Appends the command that adds the rule for `scope`.
 pub(crate) fn with_rule(error: &CommandError, scope: &Scope) -> CommandError {
     let error = error.as_str().trim_end_matches('.');
     CommandError::text(format!("{error}; to colocate them, run: cluster-cli colocate --{scope}"))
@@ -125,7 +121,7 @@ mod tests {
             (&["job:a", "job:b"], "db 3"),
         ] {
             let mut set = KeySet::new(&colocation);
-            keys.iter().for_each(|key| set.add(3, key.as_bytes()));
+            keys.iter().for_each(|key| _ = set.add(3, key.as_bytes()));
             assert!(set.is_cross_slot());
             assert_eq!(CrossSlotStats::default().record(&set, 0, "del").to_string(), expected);
         }

@@ -75,6 +75,8 @@ pub enum ConnectionState {
     Paused,
     /// A batch in flight may modify a key that it watches.
     InFlight,
+    /// A transaction across shards has locked one of its keys.
+    Locked,
     /// Another client's script is running.
     Script,
     /// Its read could observe the uncommitted writes of a batch with scripts.
@@ -96,11 +98,20 @@ impl ConnectionState {
     /// Whether the command that parked the connection has not run, and is dispatched again.
     pub(crate) fn retries_command(self) -> bool {
         use ConnectionState::{
-            CatchUp, Delivery, Expiry, InFlight, Leader, Lease, Paused, Script, Speculation,
+            CatchUp, Delivery, Expiry, InFlight, Leader, Lease, Locked, Paused, Script, Speculation,
         };
         matches!(
             self,
-            Lease | Expiry | Leader | CatchUp | Paused | InFlight | Script | Speculation | Delivery
+            Lease
+                | Expiry
+                | Leader
+                | CatchUp
+                | Paused
+                | InFlight
+                | Locked
+                | Script
+                | Speculation
+                | Delivery
         )
     }
 

@@ -39,10 +39,14 @@ pub struct ClientTracking {
 impl ClientTracking {
     /// Whether the keys read by the current command are tracked.
     pub(crate) fn tracks_current_command(&self) -> bool {
+        self.tracks(self.has_caching_override)
+    }
+
+    pub(crate) fn tracks(&self, has_caching_override: bool) -> bool {
         match self.mode {
             Mode::All => true,
-            Mode::OptIn => self.has_caching_override,
-            Mode::OptOut => !self.has_caching_override,
+            Mode::OptIn => has_caching_override,
+            Mode::OptOut => !has_caching_override,
             Mode::Broadcast => false,
         }
     }

@@ -9,6 +9,7 @@ use quoris_engine::SentScripts;
 use quoris_engine::growth::Estimate;
 use quoris_engine::keyspace::{DefragCursor, Placement};
 use quoris_engine::sessions::SessionTable;
+use quoris_engine::transactions::TransactionTable;
 use quoris_engine::{
     Args, Command, Engine, EvictionPolicy, Expired, ExpiryCursor, Garbage, KeyHasher, LookupStats,
     PrefetchTarget, ReplicationStream, Result, Rng, Settings, SlotStates, Stamp, Victims,
@@ -35,6 +36,10 @@ impl<'e> Metadata<'e> {
     delegate! { self: &Self => self.0;
         fn settings() -> &Settings;
         fn last_stamp() -> Stamp;
+        fn transactions() -> &TransactionTable;
+        fn causal_time_ms() -> u64;
+        fn resolve(args: &Args<'_>) -> Option<&'static Command>;
+        fn may_lack_script(args: &Args<'_>) -> bool;
         fn lookups() -> &LookupStats;
         fn replication_stream() -> Option<&ReplicationStream>;
         fn snapshot_progress() -> Option<(u64, u64)>;

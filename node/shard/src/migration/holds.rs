@@ -10,12 +10,14 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use quoris_cluster::Cluster;
 use quoris_engine::{Slot, SlotSet, SlotState};
 use quoris_topology::JobId;
+use tokio::time::{Instant, sleep};
 
-use crate::clients::ClientsLink;
+use crate::clients::{ClientsLink, ShardLock};
 use crate::engine_cell::EngineCell;
 use crate::host::HostLink;
 
@@ -91,13 +93,31 @@ impl SlotHolds {
         job.is_some_and(|job| job.to == own_shard && !job.is_decided())
     }
 
-    /// Proposes the open batch, then holds all commands for `slots` while their seal entry is in
-    /// flight.
-    pub(super) fn begin_sealing(&self, slots: &SlotSet) {
+    /// Waits for the transactions across shards, so that no part migrates. Then proposes the open
+    /// batch, and holds all commands for `slots` while their seal entry is in flight. Returns false,
+    /// without an effect, if a transaction is stuck.
+    pub(super) async fn begin_sealing(&self, engine: &EngineCell, slots: &SlotSet) -> bool {
+        let (peers, mut locks) = (&self.cluster.peers, Vec::new());
+        let (task, deadline) = (peers.next_seed(), Instant::now() + peers.timing().election_max);
+        let stays =
+            |slot| !slots.contains(slot) && self.cluster.owns(slot) && self.serves(engine, slot);
+        loop {
+            let Some(lock) = ShardLock::acquire(&self.clients, task).await else { return false };
+            locks.push(lock);
+            // A shard without slots can be removed, which would abort the parts of its decisions.
+            if engine.metadata().transactions().decisions().is_empty() || Slot::all().any(stays) {
+                break;
+            }
+            if Instant::now() >= deadline {
+                return false;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
         // Pending client writes must precede the seal in the log.
         self.clients.get().close_batch();
         self.sealing.borrow_mut().insert_all(slots);
         self.on_ownership_change();
+        true
     }
 
     /// Undoes [`SlotHolds::begin_sealing`].

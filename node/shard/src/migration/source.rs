@@ -339,7 +339,10 @@ impl SlotSender {
     ) -> Result<(), MigrationError> {
         assert!(attempt == job.attempt && !job.is_decided(), "only the current attempt seals");
         let slots: SlotSet = job.slots().collect();
-        self.holds.begin_sealing(&slots);
+        if !self.holds.begin_sealing(&ctx.access.engine, &slots).await {
+            next_tick(ctx.access.cluster.peers.timing().election_max).await;
+            return Ok(());
+        }
         let outcome = ctx.transition_slots(SlotChange::Seal, attempt, &slots).await;
         self.holds.end_sealing(&slots);
         match outcome {
@@ -550,7 +553,8 @@ async fn run_stream(
     let mut sent_scripts = SentScripts::default();
     let chunks = chunks.map(move |mut chunk| {
         if let Some((engine, clock)) = weak_engine.upgrade().zip(weak_clock.upgrade()) {
-            chunk.now_ms = clock.now_ms();
+            // The target adopts it, so a restore has the keys there only with their transactions.
+            chunk.now_ms = clock.now_ms().max(engine.metadata().causal_time_ms());
             chunk.databases = engine.key_counts().last().map_or(0, |last| u32::from(last.db) + 1);
             let scripts = engine.metadata().scripts_to_send(&mut sent_scripts).into_iter();
             let to_wire =

@@ -222,9 +222,8 @@ impl<F: Frontend> Service<F> {
         budget: Option<BudgetScope>,
         is_overdue: bool,
     ) -> Admission {
-        let reserved_in_flight: u64 =
-            self.pending_batches.borrow().batches().map(|batch| batch.reserved_bytes).sum();
-        let reserved = reserved_in_flight + self.open_batch.borrow().reserved_bytes;
+        let reserved =
+            self.batch_reservations() + self.transactions.participant.borrow().reserved_bytes();
         match self.shard.admission.admit(estimate, reserved, is_overdue) {
             Admission::Admit => {}
             refusal => return refusal,
@@ -235,6 +234,13 @@ impl<F: Frontend> Service<F> {
         self.open_batch.borrow_mut().reserved_bytes +=
             estimate.max.min(self.shard.admission.writable_bytes());
         Admission::Admit
+    }
+
+    /// The memory that the open batch and those in flight may allocate.
+    pub(super) fn batch_reservations(&self) -> u64 {
+        let in_flight: u64 =
+            self.pending_batches.borrow().batches().map(|batch| batch.reserved_bytes).sum();
+        in_flight + self.open_batch.borrow().reserved_bytes
     }
 
     /// Adds a memory budget that limits the writes that join the batch from here on.

@@ -6,6 +6,7 @@ use quoris_consensus::Outcome;
 use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::{Interests, SlotSet, Stamp};
 use quoris_shard_api::{BatchTrace, Client as _, ClientEvent, Frontend, ShardEvent, Writes as _};
+use quoris_transactions::locks::{Access, LockSet, Mode, Owner, Target};
 use quoris_types::{LogIndex, LogPosition};
 
 use super::batch::Remainder;
@@ -15,7 +16,9 @@ use crate::clients::Clients;
 impl<F: Frontend> Clients for Service<F> {
     fn interests(&self) -> Interests {
         let interests = self.frontend().interests();
-        let has_waiters = !self.watches.borrow().is_empty() || self.blocked.needs_key_events();
+        let has_waiters = !self.watches.borrow().is_empty()
+            || self.blocked.needs_key_events()
+            || self.transactions.participant.borrow().has_subscriptions();
         Interests { touched: interests.touched || has_waiters, ..interests }
     }
 
@@ -79,7 +82,33 @@ impl<F: Frontend> Clients for Service<F> {
         let engine = self.engine.metadata();
         self.watches.borrow_mut().invalidate_slots(engine.colocation(), slots);
         drop(engine);
+        self.notify_subscribers(None);
         self.frontend().on_event(ShardEvent::SlotsMigrated);
+    }
+
+    fn knows_locks(&self) -> bool {
+        self.is_participant()
+    }
+
+    fn retain_unlocked(&self, keys: &mut Vec<(u16, Vec<u8>)>) {
+        match self.transactions.participant.try_borrow() {
+            Ok(it) if it.has_locks() => {
+                keys.retain(|(db, key)| !it.is_locked(self.lock_id(*db, key)))
+            }
+            Ok(_) => {}
+            // It is admitting a part, and the eviction precedes that part's entry instead.
+            Err(_) => keys.clear(),
+        }
+    }
+
+    fn lock_shard(&self, task: u64) -> Access {
+        let locks = LockSet::from_iter([(Target::Shard, Mode::Exclusive)]);
+        let request = || self.with_participant(|it, now| it.request(Owner::Task(task), locks, now));
+        if self.is_participant() { request() } else { Access::Stuck }
+    }
+
+    fn unlock_shard(&self, task: u64) {
+        self.with_participant(|it, now| it.release(Owner::Task(task), now));
     }
 
     fn close_batch(&self) {
@@ -178,6 +207,16 @@ impl<F: Frontend> Service<F> {
         }
     }
 
+    /// Tells the gateways with clients that are blocked across shards about a change to a key, or to
+    /// all keys.
+    fn notify_subscribers(&self, key: Option<(u16, &[u8])>) {
+        if self.transactions.participant.borrow().has_subscriptions() {
+            self.with_participant(|it, _| {
+                it.on_key_changed(key.map(|(db, key)| self.lock_id(db, key)))
+            });
+        }
+    }
+
     /// The frontend has already received the first `reported` effects.
     fn handle_effects(
         &self,
@@ -193,12 +232,22 @@ impl<F: Frontend> Service<F> {
             match effect {
                 Effect::Touched { db, key } => {
                     self.watches.borrow_mut().invalidate_key(db, &key);
+                    self.notify_subscribers(Some((db, &key)));
                     self.blocked.signal_key_ready(db, key);
                 }
-                Effect::Ready { db, key } => self.blocked.signal_key_ready(db, key),
+                Effect::Ready { db, key } => {
+                    self.notify_subscribers(Some((db, &key)));
+                    self.blocked.signal_key_ready(db, key);
+                }
+                Effect::PartExecuted { id, replies } => {
+                    let replies = replies.filter(|_| tag.is_some()).map(|replies| (id, replies));
+                    self.transactions.replies.borrow_mut().extend(replies);
+                    self.eviction.record_growth(std::mem::take(&mut effects.charged));
+                }
                 Effect::Flushed { db } => {
                     let engine = self.engine.borrow();
                     self.watches.borrow_mut().invalidate_db(&engine, db);
+                    self.notify_subscribers(None);
                     self.blocked.signal_all_keys_ready();
                 }
                 Effect::Notify { .. } | Effect::Publish { .. } => {}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use quoris_consensus::GroupHandle;
+use quoris_consensus::{GroupHandle, RaftState};
 use quoris_engine::Slot;
 use quoris_engine::keyspace::Placement;
 use quoris_shard_api::{
@@ -28,6 +28,7 @@ impl<F: Frontend> Leadership for Service<F> {
                 && !self.shard.cluster().membership.is_in_safe_mode(),
             is_running_script: self.scripts.is_running(),
             is_speculative: !self.engine.is_committed(),
+            has_locks: self.transactions.participant.borrow().has_locks(),
         }
     }
 
@@ -115,7 +116,11 @@ impl<F: Frontend> Service<F> {
         group.is_leader() && self.is_leader_confirmed.get() && !group.is_transferring_leadership()
     }
 
-    fn set_leader_confirmed(&self, is_confirmed: bool) {
+    fn follow_raft_state(&self, is_ready_leader: bool, term: Term) {
+        let is_confirmed = is_ready_leader && self.group.leader_term() == Some(term);
+        if is_confirmed || !self.is_participant() {
+            self.enter_term(is_confirmed.then_some(term));
+        }
         if !self.is_leader_confirmed.replace(is_confirmed) && is_confirmed {
             // The entries of earlier terms may have allocated much since the last measurement.
             self.accountant.invalidate();
@@ -128,9 +133,11 @@ impl<F: Frontend> Service<F> {
         let mut raft_state = group.watch();
         let current_leader_term = || group.is_leader().then(|| group.term());
         let (mut leader_term, mut redirections) = (current_leader_term(), JoinSet::new());
-        self.set_leader_confirmed(raft_state.borrow().is_ready_leader);
+        let RaftState { is_ready_leader, term, .. } = *raft_state.borrow();
+        self.follow_raft_state(is_ready_leader, term);
         while raft_state.changed().await.is_ok() {
-            self.set_leader_confirmed(raft_state.borrow_and_update().is_ready_leader);
+            let RaftState { is_ready_leader, term, .. } = *raft_state.borrow_and_update();
+            self.follow_raft_state(is_ready_leader, term);
             let term = current_leader_term();
             if leader_term != term {
                 self.scripts.abort();

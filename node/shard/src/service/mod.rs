@@ -23,6 +23,7 @@ mod reads;
 mod replies;
 mod scripts;
 mod sessions;
+mod transactions;
 mod watch;
 mod writes;
 
@@ -45,6 +46,8 @@ use self::batch::{Item, PendingBatches};
 use self::blocking::BlockedClients;
 use self::group_commit::GroupCommit;
 use self::scripts::{Control, ScriptState};
+pub use self::transactions::LockStats;
+use self::transactions::TransactionState;
 use self::watch::WatchTable;
 use crate::accountant::Accountant;
 use crate::engine_cell::EngineCell;
@@ -81,6 +84,8 @@ pub struct Service<F: Frontend> {
     watches: RefCell<WatchTable>,
     blocked: BlockedClients<F::Client>,
     scripts: ScriptState,
+    transactions: TransactionState,
+    this: Weak<Self>,
     /// This node is the leader and a quorum has acknowledged its term.
     is_leader_confirmed: Cell<bool>,
 }
@@ -106,7 +111,7 @@ impl<F: Frontend> Service<F> {
             catalog.number_of(admission::BUDGET_COMMAND).expect("the engine declares it");
         let scripts = ScriptState::new();
         scripts.attach(&mut shard.engine.borrow_mut(), catalog, script_hooks);
-        let service = Rc::new(Service {
+        let service = Rc::new_cyclic(|this| Service {
             engine: Rc::clone(&shard.engine),
             group: Rc::clone(&shard.group),
             clock: Rc::clone(&shard.clock),
@@ -124,6 +129,8 @@ impl<F: Frontend> Service<F> {
             watches: RefCell::default(),
             blocked: BlockedClients::default(),
             scripts,
+            transactions: TransactionState::default(),
+            this: this.clone(),
             is_leader_confirmed: Cell::new(false),
         });
         let weak_service = Rc::downgrade(&service);
@@ -150,6 +157,7 @@ impl<F: Frontend> Service<F> {
         tasks.spawn_local(Rc::clone(self).retry_postponed_readers());
         tasks.spawn_local(Rc::clone(self).time_out_proposals());
         tasks.spawn_local(Rc::clone(self).watch_leadership());
+        tasks.spawn_local(Rc::clone(self).tick_participant());
         let service = SendWrapper::new(Rc::downgrade(self));
         self.group.get().set_activity_check(move || match service.upgrade() {
             // A read-only script is aborted instead.

@@ -23,6 +23,7 @@ use quoris_engine::{Engine, KeyState, Result, SlotSet};
 use quoris_shard_api::{
     ClientId, Condition, Frontend, KeyCheck, Keys, Predicate, WatchStatus, Watches,
 };
+use quoris_transactions::locks::{LockedKey, Mode};
 use quoris_types::colocation::Colocation;
 
 use super::{Batch, Service};
@@ -65,6 +66,15 @@ impl WatchTable {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.by_key.is_empty()
+    }
+
+    /// The locks that keep a client's watched keys from changing.
+    pub(super) fn keys_of(&self, client: ClientId) -> impl Iterator<Item = LockedKey<'_>> {
+        let keys = match self.by_client.get(&client) {
+            Some(Watcher::Watching(keys)) => &keys[..],
+            _ => &[],
+        };
+        keys.iter().map(|it| LockedKey { mode: Mode::Shared, db: it.db, name: &it.key })
     }
 
     /// Invalidates the watchers of a key that a log entry has changed.
@@ -201,7 +211,7 @@ impl<F: Frontend> Service<F> {
         self.watches.borrow().by_key.values().map(database_count).sum()
     }
 
-    fn check_watches(&self, client: ClientId, writes: bool, now_ms: u64) -> KeyCheck {
+    pub(super) fn check_watches(&self, client: ClientId, writes: bool, now_ms: u64) -> KeyCheck {
         let (watches, engine) = (self.watches.borrow(), self.engine.borrow());
         let keys = match watches.by_client.get(&client) {
             None => return KeyCheck::Passed { has_ttl: false },
@@ -211,7 +221,14 @@ impl<F: Frontend> Service<F> {
         let has_expired = |watched: &WatchedKey| {
             watched.has_ttl() && !is_live(engine.key_state(watched.db, &watched.key, now_ms))
         };
-        if keys.iter().any(has_expired) {
+        // The next owner of a sealed slot can write before this node learns of the move.
+        let is_sealed = |it: &WatchedKey| {
+            !engine
+                .keyspace()
+                .slots()
+                .serves(engine.keyspace().colocation().slot_of(it.db, &it.key))
+        };
+        if keys.iter().any(|watched| has_expired(watched) || is_sealed(watched)) {
             KeyCheck::Failed
         } else if writes && self.may_change(|key| keys.iter().any(|watched| *watched.key == *key)) {
             KeyCheck::WriteInFlight

@@ -105,6 +105,9 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
     }
 
     fn flush(&self) -> bool {
+        if self.has_participant_work() {
+            self.flush_participant();
+        }
         let decision = self.batch_decision();
         if decision == Decision::Propose {
             self.propose_at(self.clock.now_ms());

@@ -111,7 +111,6 @@ impl Shard {
         let sequencer = Rc::new(Sequencer::new(&engine, &group, &clock, &cluster, &rng, &stats));
         let proposals = Rc::new(InternalProposals::new(&sequencer));
         let writes = Rc::new(BackgroundWrites {
-            group: Rc::clone(&group),
             host: Rc::clone(&host),
             clients: Rc::clone(&clients),
             sequencer: Rc::clone(&sequencer),

@@ -24,6 +24,8 @@ pub struct Preamble {
     pub functions_version: u64,
     /// The cluster version of the last applied entry; 0 if there is none.
     pub cluster_version: u32,
+    /// The number of parts of transactions across shards that the shard has ever logged.
+    pub transaction_parts: u64,
     /// The databases that contain keys.
     pub databases: Vec<u16>,
 }
@@ -67,6 +69,9 @@ impl Preamble {
             }
             b"quoris-functions-version" => {
                 self.functions_version = str::from_utf8(&value).ok()?.parse().ok()?;
+            }
+            b"quoris-transaction-parts" => {
+                self.transaction_parts = str::from_utf8(&value).ok()?.parse().ok()?;
             }
             b"quoris-engine-version" => {
                 self.cluster_version = str::from_utf8(&value).ok()?.parse().ok()?;

@@ -1,4 +1,4 @@
-//! `CLUSTER BACKUP`, `BACKUPINFO`, `BACKUPDATA`, `BACKUPDONE` and `UNPACK`: the server side of
+//! `CLUSTER BACKUP`, the related subcommands and `UNPACK`: the server side of
 //! `cluster-cli backup` and `restore`.
 //!
 //! A backup is a snapshot of the shard. The connection that requested it downloads it in chunks,
@@ -28,12 +28,16 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// How long a replica may take to apply the log up to the requested offset.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
+const PAUSE_MS_MAX: u64 = 10_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 const LAGGING: CommandError =
     CommandError::fixed("TRYAGAIN This node is too far behind its leader for a backup");
 const NOT_LEADER: CommandError =
     CommandError::fixed("TRYAGAIN This node is not the confirmed leader of its shard");
+const UNFINISHED: CommandError = CommandError::fixed(
+    "TRYAGAIN This node is not the leader, or has unfinished transactions across shards",
+);
 const SNAPSHOT_FAILED: CommandError =
     CommandError::fixed("ERR The snapshot could not be written, see the node's log");
 const NO_BACKUP: CommandError =
@@ -65,6 +69,16 @@ pub(super) const BACKUPINFO: NodeCommand = NodeCommand::new(
         .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
         .complexity("O(N) where N is the number of users"),
     backup_info,
+);
+
+/// CLUSTER BACKUPPAUSE milliseconds
+pub(super) const BACKUPPAUSE: NodeCommand = NodeCommand::new(
+    Scope::Refused,
+    extension_spec("backuppause", "Pauses the transactions across shards that write.")
+        .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
+        .sub_args(&[integer("milliseconds")])
+        .complexity("O(1)"),
+    backup_pause,
 );
 
 /// CLUSTER BACKUPDATA position
@@ -110,6 +124,18 @@ fn backup_info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<O
     })
 }
 
+/// Replies with the shard's part count, once no part is unfinished.
+fn backup_pause(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    require_cluster(cx)?;
+    let pause =
+        Duration::from_millis(options::bounded(&args[2], 0..=PAUSE_MS_MAX, error::OUT_OF_RANGE)?);
+    cx.defer(async move |cx| {
+        let count =
+            cx.server.service.pause_transactions(Instant::now() + pause).await.ok_or(UNFINISHED)?;
+        cx.reply(|reply| reply.integer(count as i64))
+    })
+}
+
 fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     require_cluster(cx)?;
     cx.gateway.check_membership()?;
@@ -120,6 +146,7 @@ fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resu
     cx.defer(async move |cx| {
         let snapshot = snapshot_at(cx.server, offset).await?;
         let checksum = snapshot.checksum().map_err(|error| snapshot_read_error(&error))?;
+        let preamble = snapshot.preamble().map_err(|error| snapshot_read_error(&error))?;
         let meta = snapshot.meta();
         let checksum = format!("{checksum:016x}");
         let fields = [
@@ -130,6 +157,7 @@ fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resu
             ("crc64", Value::Text(&checksum)),
             ("cluster", Value::Text(&cx.server.identity.cluster_id)),
             ("shard", Value::Text(&meta.group)),
+            ("transaction-parts", Value::Unsigned(preamble.transaction_parts)),
         ];
         cx.reply(|reply| write_map(reply, &fields))?;
         *cx.session.backup_transfer.borrow_mut() =

@@ -118,9 +118,9 @@ impl SessionTable {
         self.sessions.get(&session).into_iter().flat_map(|session| session.requests.values())
     }
 
-    /// Whether it holds a request of this client.
-    pub fn has_record(&self, session: u64, client: u64) -> bool {
-        self.sessions.get(&session).is_some_and(|session| session.requests.contains_key(&client))
+    /// Returns the latest request of a client, unless it has been released.
+    pub fn find(&self, session: u64, client: u64) -> Option<&Executed> {
+        self.sessions.get(&session)?.requests.get(&client)
     }
 
     /// The size of the stored replies that count toward [`STORED_BYTES_MAX`].
@@ -189,7 +189,13 @@ impl SessionTable {
     }
 
     /// Extends the executed prefix of a request, which replaces an earlier one of its client.
-    fn record(&mut self, session: u64, id: RequestId, command_count: u64, replies: Option<&[u8]>) {
+    pub(super) fn record(
+        &mut self,
+        session: u64,
+        id: RequestId,
+        command_count: u64,
+        replies: Option<&[u8]>,
+    ) {
         let Some(session) = self.sessions.get_mut(&session) else { return };
         let empty = || Executed { id, command_count: 0, replies: Some(Vec::new()) };
         let executed = session.requests.entry(id.client).or_insert_with(empty);

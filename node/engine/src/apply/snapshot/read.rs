@@ -10,6 +10,7 @@ use super::{
 };
 use crate::apply::engine::{Engine, Seeds, Stamp};
 use crate::apply::sessions::{self, SessionTable};
+use crate::apply::transactions::{self, TransactionTable};
 use crate::command::propagation::ReplicationStream;
 use crate::command::scripting::Scripting;
 use crate::keyspace::migration::SlotStates;
@@ -73,6 +74,7 @@ struct Metadata {
     placement: Placement,
     replication_stream: Option<ReplicationStream>,
     sessions: SessionTable,
+    transactions: TransactionTable,
     /// Auxiliary fields about scripts, which are decoded on the engine's thread.
     scripts: Vec<(String, Vec<u8>)>,
     libraries: Vec<Vec<u8>>,
@@ -147,6 +149,7 @@ impl Loader {
             // A replication stream cannot be continued by a different shard.
             self.metadata.replication_stream = None;
             self.metadata.sessions = SessionTable::default();
+            self.metadata.transactions = TransactionTable::default();
         }
         let keys = match self.keys {
             Some(keys) => keys,
@@ -340,6 +343,9 @@ impl Metadata {
                     Some(ReplicationStream::from_text(text()?).ok_or(CORRUPT)?);
             }
             sessions::SNAPSHOT_FIELD => self.sessions.load(&value).ok_or(CORRUPT)?,
+            _ if name.starts_with(transactions::SNAPSHOT_FIELD) => {
+                self.transactions.load(name, &value).ok_or(CORRUPT)?;
+            }
             SLOTS => self.slots = SlotStates::from_text(text()?).ok_or(CORRUPT)?,
             COLOCATION => self.placement = Placement::from_text(text()?).ok_or(CORRUPT)?,
             _ => match name.strip_prefix(SETTING_PREFIX) {
@@ -390,6 +396,7 @@ impl Metadata {
         engine.charged_bytes = self.charged_bytes;
         engine.replication_stream = self.replication_stream;
         engine.sessions = self.sessions;
+        engine.transactions = self.transactions;
         engine.scripting = scripting;
         Ok(engine)
     }

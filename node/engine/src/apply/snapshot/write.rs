@@ -391,6 +391,7 @@ impl Engine {
             auxiliary(&[REPLICATION_STREAM], stream.to_text().as_bytes());
         }
         self.sessions.save(|value| auxiliary(&[sessions::SNAPSHOT_FIELD], value));
+        self.transactions.save(|name, value| auxiliary(&[name], value));
         self.scripting.save(&mut |name, value| auxiliary(&[name], value));
         for (name, value) in self.settings.snapshot_fields() {
             auxiliary(&[SETTING_PREFIX, name], value.as_bytes());

@@ -248,6 +248,8 @@ pub(crate) struct Scripting {
     pub reads: ReadScriptState,
     /// Bytes that scripts may have allocated since the node last admitted them. Not replicated.
     pub(crate) unchecked_bytes: Cell<usize>,
+    /// The engine holds only copies of the keys that its scripts declare.
+    pub is_for_copies: bool,
     /// All commands, including those outside the engine.
     catalog: OnceCell<Rc<CommandCatalog>>,
     /// Callbacks into the node.

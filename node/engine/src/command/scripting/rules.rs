@@ -1,5 +1,6 @@
 //! Which commands a script may call, on which keys.
 
+use alloc::collections::BTreeSet;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::Cell;
@@ -33,6 +34,9 @@ pub(crate) const NO_WRITES: CommandError =
     CommandError::fixed("ERR Write commands are not allowed from read-only scripts.");
 const OTHER_SLOT: CommandError =
     CommandError::fixed("ERR Script attempted to access keys that do not hash to the same slot");
+const UNDECLARED_KEY: CommandError = CommandError::fixed(
+    "CROSSSLOT Script with keys of different slots attempted to access an undeclared key",
+);
 const NOT_LOCAL: CommandError =
     CommandError::fixed("ERR Script attempted to access a non local key in a cluster node");
 const OTHER_SHARDS: CommandError = CommandError::fixed(
@@ -141,7 +145,8 @@ fn resolve_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&
 ///
 /// With a single shard, every key is local and there is no restriction. With several, the shard's
 /// log does not record which slots it owns. The request was routed here by the slot of its declared
-/// keys, so that is the only slot the script may access.
+/// keys, so that is the only slot the script may access. If they have different slots, which only
+/// the standalone port allows, it may access only those keys.
 ///
 /// For a standalone client, a call outside that slot is also reported to the node. That includes a
 /// single shard, so that an operator learns of it before adding a second one.
@@ -149,6 +154,8 @@ fn resolve_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&
 pub(super) struct SlotRestriction {
     /// The slot of the declared keys.
     declared: Option<Slot>,
+    /// The database and the declared keys, if no others are accessible.
+    only_keys: Option<(u16, BTreeSet<Vec<u8>>)>,
     /// The declared keys are blocked, so the script was dispatched before that. The change of their
     /// colocation rule waits for it.
     precedes_rule_change: bool,
@@ -176,21 +183,24 @@ impl SlotRestriction {
     /// In a colocated database, a script without declared keys was routed by the database's slot.
     pub(super) fn new<'a>(
         cx: &ReadCx<'_>,
-        mut keys: impl Iterator<Item = &'a [u8]>,
+        keys: impl Iterator<Item = &'a [u8]> + Clone,
         hooks: Option<&Rc<dyn ScriptHooks>>,
     ) -> Self {
         let hooks = hooks.filter(|hooks| hooks.has_standalone_client());
         if !cx.settings.multi_shard && hooks.is_none() {
             return SlotRestriction::default();
         }
-        let (placement, first) = (cx.keyspace.placement(), keys.next());
+        let (placement, first) = (cx.keyspace.placement(), keys.clone().next());
         let declared = match first {
             Some(key) => Some(placement.colocation().slot_of(cx.db, key)),
             None => placement.colocation().database_slot(cx.db),
         };
         let first = first.unwrap_or_default();
+        let is_outside = |key| declared != Some(placement.colocation().slot_of(cx.db, key));
+        let is_cross_slot = cx.scripting.is_for_copies || keys.clone().skip(1).any(is_outside);
         SlotRestriction {
             declared,
+            only_keys: is_cross_slot.then(|| (cx.db, keys.map(<[u8]>::to_vec).collect())),
             precedes_rule_change: placement.is_blocked(cx.db, first),
             is_checked: Cell::new(true),
             standalone: hooks.map(|hooks| StandaloneScript {
@@ -232,11 +242,22 @@ impl SlotRestriction {
         args: &Args<'a>,
     ) -> Option<Violation<'a>> {
         let colocation = cx.keyspace.placement().colocation();
-        let is_outside =
-            |index, _| self.declared != Some(colocation.slot_of(cx.db, args.get(index)));
+        let is_outside = |index, _| match &self.only_keys {
+            Some((db, keys)) => *db != cx.db || !keys.contains(args.get(index)),
+            None => self.declared != Some(colocation.slot_of(cx.db, args.get(index))),
+        };
         if let Some(index) = command.find_key(args, is_outside) {
-            let error = if self.declared.is_some() { OTHER_SLOT } else { NOT_LOCAL };
+            let error = match self.declared {
+                _ if self.only_keys.is_some() => UNDECLARED_KEY,
+                Some(_) => OTHER_SLOT,
+                None => NOT_LOCAL,
+            };
             return Some(Violation { error, key: args.get(index) });
+        }
+        if self.only_keys.is_some()
+            && (command.has_unnamed_keys(args) || command.target_database(args).is_some())
+        {
+            return Some(Violation { error: UNDECLARED_KEY, key: b"" });
         }
         if let Err(error) = check_sort_pattern_slots(colocation, cx.db, command, args) {
             return Some(Violation { error, key: b"" });

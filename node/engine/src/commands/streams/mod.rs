@@ -24,7 +24,7 @@ use alloc::format;
 use alloc::string::String;
 
 pub(crate) use self::delete::parse_options as parse_deletion_options;
-pub(crate) use self::read_args::parse_stream_read;
+pub use self::read_args::{ReadArgs, parse_stream_read};
 pub(crate) use self::trim_options::Options as AddOptions;
 use crate::command::Command;
 use crate::error::CommandError;
@@ -54,7 +54,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Parses a stream ID argument. A missing sequence number is 0.
-pub(crate) fn parse_entry_id(text: &[u8]) -> Option<StreamId> {
+pub fn parse_entry_id(text: &[u8]) -> Option<StreamId> {
     codec::parse_id(text, 0).ok()
 }
 

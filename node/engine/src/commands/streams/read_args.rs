@@ -38,7 +38,7 @@ pub(crate) enum ReadKind {
 
 /// The parsed arguments.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ReadArgs<'a> {
+pub struct ReadArgs<'a> {
     /// Maximum number of entries per stream.
     pub count: usize,
     /// The `BLOCK` timeout in milliseconds. Zero means no timeout.
@@ -59,7 +59,7 @@ impl<'a> ReadArgs<'a> {
     ///
     /// # Errors
     /// Returns Redis's error for an invalid or missing option.
-    pub fn parse(args: &Args<'a>, kind: ReadKind) -> Result<ReadArgs<'a>> {
+    pub(crate) fn parse(args: &Args<'a>, kind: ReadKind) -> Result<ReadArgs<'a>> {
         let mut request = ReadArgs { count: usize::MAX, ..ReadArgs::default() };
         let is_plain = kind == ReadKind::Plain;
         let mut parser = args.options(1);
@@ -111,7 +111,8 @@ impl<'a> ReadArgs<'a> {
     }
 }
 
-pub(crate) fn parse_stream_read<'a>(args: &Args<'a>) -> Option<ReadArgs<'a>> {
+/// Returns `None` unless it is a well-formed `XREAD` or `XREADGROUP`.
+pub fn parse_stream_read<'a>(args: &Args<'a>) -> Option<ReadArgs<'a>> {
     let kind = match &*args.keyword(0) {
         b"xread" => ReadKind::Plain,
         b"xreadgroup" => ReadKind::Group,

@@ -6,6 +6,7 @@
 
 mod receive;
 mod send;
+mod transaction;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -63,6 +64,8 @@ enum Phase {
     Throttled,
     /// The reply to its split command has no memory.
     Postponed,
+    /// Its blocking command has keys on several shards, and waits for one to change.
+    Parked,
     Closing,
 }
 
@@ -85,7 +88,6 @@ struct RemoteProxy {
 
 /// The state that is reset for each pipeline.
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Pipeline {
     commands: Bytes,
     protocol: Protocol,
@@ -105,8 +107,12 @@ struct Pipeline {
     is_blocked: bool,
     /// `CLIENT CACHING` applies to the first unit.
     has_caching_override: bool,
-    /// The client watched keys before the first unit.
-    keeps_watches: bool,
+    /// The shards on which the client watched keys before the first unit.
+    watched: Vec<ShardId>,
+    /// How often the limit on the units of a transaction across shards is halved.
+    divisions: u32,
+    /// The shard whose stream has ended while its leader had the reads of such a transaction.
+    interrupted: Option<ShardId>,
     /// A [`Failure`] has been delivered.
     has_failed: bool,
 }
@@ -122,6 +128,10 @@ pub struct Client {
     pipeline: Pipeline,
     /// At most one per shard.
     requests: Vec<Request>,
+    /// The coordinator has the units that are marked as sent.
+    is_submitted: bool,
+    /// The coordinator counts it as blocked.
+    is_waiter: bool,
     last_number: u64,
     proxies: Vec<RemoteProxy>,
     watch: Option<Watch>,
@@ -142,7 +152,9 @@ impl Client {
     pub fn begin(&mut self, protocol: Protocol, has_caching_override: bool) {
         self.pipeline.protocol = protocol;
         self.pipeline.has_caching_override = has_caching_override;
-        self.pipeline.keeps_watches = self.watch.is_some();
+        if let Some(watch) = &self.watch {
+            self.pipeline.watched = watch.shards().collect();
+        }
     }
 
     /// Prepares for a pipeline of about `bytes`.
@@ -193,7 +205,7 @@ impl Client {
                 return Some(Effect::Reserve { used_bytes: split.bytes(), estimated_bytes });
             }
         }
-        while self.phase != Phase::Idle && self.requests.is_empty() {
+        while self.phase != Phase::Idle && !self.is_in_flight() {
             if self.pipeline.acl_version != forwarder.acl_version && self.pipeline.unblock.is_none()
             {
                 self.recheck_permissions(forwarder, env);
@@ -202,7 +214,7 @@ impl Client {
                 return Some(effect);
             }
             match self.phase {
-                Phase::Postponed => break,
+                Phase::Postponed | Phase::Parked => break,
                 Phase::Held(_) if self.pipeline.generation == forwarder.generation => break,
                 _ if env.is_output_full() => {
                     (self.phase, self.pipeline.is_blocked) = (Phase::Throttled, false);
@@ -210,6 +222,10 @@ impl Client {
                 }
                 _ => self.send_next(forwarder, env),
             }
+        }
+        if self.is_waiter && !self.is_submitted && self.phase != Phase::Parked {
+            self.is_waiter = false;
+            forwarder.coordinator.stop_waiting(self.id);
         }
         let is_held = self.is_held();
         if is_held {
@@ -328,6 +344,12 @@ impl Client {
             stream.unblock_early(self.id, wire::Unblock { reason: reason.clone() });
             stream.send(self.id, Body::Unblock(wire::Unblock { reason }));
         }
+        if self.phase == Phase::Parked {
+            forwarder.coordinator.stop_waiting(self.id);
+        } else if self.is_submitted && self.pipeline.is_blocked && reason != UnblockReason::Timeout
+        {
+            forwarder.coordinator.cancel(self.id);
+        }
         self.pipeline.unblock.get_or_insert(reason);
         true
     }
@@ -335,6 +357,10 @@ impl Client {
     /// Drops all commands, and has the proxies removed.
     pub fn disconnect(&mut self, forwarder: &mut Forwarder) {
         forwarder.set_held(self.id, None);
+        if self.is_submitted || self.is_waiter {
+            forwarder.coordinator.cancel(self.id);
+            forwarder.coordinator.stop_waiting(self.id);
+        }
         for proxy in std::mem::replace(self, Client::new(self.id)).proxies {
             if let Some(stream) = forwarder.stream(proxy.shard) {
                 stream.unblock_early(self.id, wire::Unblock::default());
@@ -363,7 +389,7 @@ impl Client {
     /// Whether a leader may have executed a command whose reply has not arrived.
     #[inline]
     pub fn is_in_flight(&self) -> bool {
-        !self.requests.is_empty()
+        self.is_submitted || !self.requests.is_empty()
     }
 
     fn has_executed_part(&self) -> bool {
@@ -373,7 +399,7 @@ impl Client {
     fn has_undelivered_replies(&self) -> bool {
         let has_reply =
             |unit: &Unit| matches!(unit.kind, UnitKind::Answered(_)) && !unit.range.is_empty();
-        self.has_executed_part() || self.units.iter().any(has_reply)
+        self.is_submitted || self.has_executed_part() || self.units.iter().any(has_reply)
     }
 
     /// When its units were dispatched.
@@ -388,8 +414,8 @@ impl Client {
         self.pipeline.commands.get(unit.range.clone())
     }
 
-    pub fn watch(&self) -> Option<Watch> {
-        self.watch
+    pub fn watch(&self) -> Option<&Watch> {
+        self.watch.as_ref()
     }
 
     /// Forgets the watched keys. The leader does so at the start of the next pipeline.
@@ -399,7 +425,7 @@ impl Client {
 
     /// Whether the leader has watched keys during the pipeline that is being collected.
     pub fn keeps_watches(&self) -> bool {
-        self.pipeline.keeps_watches
+        !self.pipeline.watched.is_empty()
     }
 
     #[inline]

@@ -10,7 +10,7 @@ use quoris_shard_api::parse_spans;
 use quoris_topology::ShardId;
 
 use super::{Client, Phase, Request};
-use crate::gateway::unit::{Effect, Failure, Unit, UnitKind, Watch};
+use crate::gateway::unit::{Effect, Failure, Unit, UnitKind};
 use crate::gateway::{Forwarder, Settlement};
 
 /// Once the keys of deferred invalidations take more memory, all keys are invalidated instead.
@@ -23,12 +23,7 @@ impl Client {
         match body {
             Body::Response(response) => self.on_response(forwarder, shard, response),
             Body::Blocked(wire::Blocked { command }) if self.blocking_command().is_some() => {
-                if !command.is_empty() {
-                    // A copy, so that the buffer of the whole frame can be freed.
-                    self.pipeline.commands = Bytes::copy_from_slice(&command);
-                    self.units[0].range = 0..command.len();
-                }
-                (self.pipeline.held_since, self.pipeline.is_blocked) = (None, true);
+                self.on_blocked(&command);
             }
             Body::Stopped(wire::Stopped { position, error }) => {
                 if let Some(unit) = self.sent_units().nth(position as usize) {
@@ -45,6 +40,16 @@ impl Client {
         }
     }
 
+    /// A `rewritten` command that is not empty replaces the blocking one.
+    pub(super) fn on_blocked(&mut self, rewritten: &[u8]) {
+        if !rewritten.is_empty() {
+            // A copy, so that the buffer of the whole frame can be freed.
+            self.pipeline.commands = Bytes::copy_from_slice(rewritten);
+            self.units[0].range = 0..rewritten.len();
+        }
+        (self.pipeline.held_since, self.pipeline.is_blocked) = (None, true);
+    }
+
     fn on_response(&mut self, forwarder: &mut Forwarder, shard: ShardId, response: wire::Response) {
         let Some((request, stream)) = self.take_request(shard).zip(forwarder.stream(shard)) else {
             return;
@@ -55,18 +60,24 @@ impl Client {
         if response.log_index > 0 && response.replies.len() > SMALL_REPLY_BYTES {
             stream.send(self.id, gateway_message::Body::Release(request.number));
         }
-        if let UnitKind::Watch(slot) = self.units[0].kind
+        if let UnitKind::Watch = self.units[0].kind
             && response.replies.starts_with(b"+")
         {
             let command = &self.pipeline.commands[self.units[0].range.clone()];
-            let watch = self.watch.get_or_insert(Watch { epoch: stream.epoch, slot, key_count: 0 });
-            watch.key_count += parse_spans(command).len() - 1;
+            let key_count =
+                if self.has_executed_part() { 0 } else { parse_spans(command).len() - 1 };
+            let watch = self.watch.get_or_insert_default();
+            watch.key_count += key_count;
+            if !self.pipeline.watched.contains(&shard) {
+                self.pipeline.watched.push(shard);
+                watch.epochs.push((shard, stream.epoch));
+            }
         }
         self.store_replies(request, response.replies);
     }
 
     /// Stores the replies to the first units of `request`.
-    fn store_replies(&mut self, request: Request, mut replies: Bytes) {
+    fn store_replies(&mut self, request: Request, replies: Bytes) {
         self.pipeline.held_since = None;
         self.pipeline.failed_leaders.retain(|shard| *shard != request.shard);
         if request.is_part {
@@ -76,6 +87,12 @@ impl Client {
                 .iter_mut()
                 .for_each(|it| it.on_reply(request.shard, &replies));
         }
+        self.answer_sent_units(replies);
+    }
+
+    #[inline]
+    pub(super) fn answer_sent_units(&mut self, mut replies: Bytes) {
+        self.pipeline.divisions = self.pipeline.divisions.saturating_sub(1);
         // The replies to leading commands are delivered in one piece.
         let (mut rest, mut count) = (&replies[..], 0);
         let is_plain =
@@ -155,6 +172,12 @@ impl Client {
             self.invalidate(&[]);
             self.stop_waiting_for(shard);
         }
+        if self.pipeline.interrupted.take_if(|it| *it == shard).is_some()
+            && has_leader_failed
+            && !self.is_in_flight()
+        {
+            self.on_leader_failed(shard);
+        }
         let is_settled = |it: &mut Request| it.is_in_doubt && it.shard == settlement.shard;
         let Some(request) = self.requests.extract_if(.., is_settled).next() else { return };
         match records.get(&(self.id, request.number)) {
@@ -171,13 +194,21 @@ impl Client {
             }
             None => {}
         }
-        // A command that has blocked has run without harm, and can outlive any number of leaders.
-        let is_suspect = has_leader_failed && !self.pipeline.is_blocked;
         if is_fatal(request.number) {
             self.fail_sent_units(&Failure::Fatal);
-        } else if is_suspect && self.pipeline.failed_leaders.contains(&shard) {
+        } else if has_leader_failed {
+            self.on_leader_failed(shard);
+        }
+    }
+
+    fn on_leader_failed(&mut self, shard: ShardId) {
+        // A command that has blocked has run without harm, and can outlive any number of leaders.
+        if self.pipeline.is_blocked {
+            return;
+        }
+        if self.pipeline.failed_leaders.contains(&shard) {
             self.fail_sent_units(&Failure::LeadersFailed);
-        } else if is_suspect {
+        } else {
             self.pipeline.failed_leaders.push(shard);
         }
     }
@@ -236,7 +267,7 @@ impl Client {
         self.stop_waiting_for(shard);
     }
 
-    fn wait_for(&mut self, shard: ShardId) {
+    pub(super) fn wait_for(&mut self, shard: ShardId) {
         if self.phase == Phase::Ready {
             self.phase = Phase::Held(shard);
         }
@@ -253,7 +284,7 @@ impl Client {
         Some(self.requests.swap_remove(index))
     }
 
-    fn sent_units(&mut self) -> impl Iterator<Item = &mut Unit> {
+    pub(super) fn sent_units(&mut self) -> impl Iterator<Item = &mut Unit> {
         self.units.iter_mut().filter(|unit| unit.is_sent)
     }
 }

@@ -13,11 +13,12 @@ use quoris_proto::forwarding::gateway_message::Body;
 use quoris_resp::{Protocol, encode_command};
 use quoris_shard_api::parse_spans;
 use quoris_topology::{ShardId, Topology};
+use quoris_transactions::coordinator::Options;
 use tokio::time::Instant;
 
 use super::{Client, PIPELINE_BYTES_MAX, Phase, RemoteProxy, Request};
 use crate::gateway::split::{Next, Split};
-use crate::gateway::unit::{Effect, UnitKind, WatchedSlot};
+use crate::gateway::unit::{Effect, UnitKind};
 use crate::gateway::{Forwarder, HELD_BYTES_MAX, Stream};
 
 /// No further units are sent ahead of an earlier one while this many bytes of replies wait for it.
@@ -31,15 +32,17 @@ pub trait Environment {
     fn is_single_shard(&self) -> bool;
     /// Why this node serves no clients, if it does not.
     fn membership_error(&self) -> Option<CommandError>;
-    /// Routes a unit among several shards. Its keys must be in the slot that is `watched`.
-    fn route(
-        &self,
-        forwarder: &Forwarder,
-        commands: &[u8],
-        db: u16,
-        watched: Option<WatchedSlot>,
-    ) -> Route;
-    /// The shard of a unit that has keys of one slot, and concerns no other data.
+    /// Whether the cluster version allows transactions across shards.
+    fn has_transactions(&self) -> bool;
+    /// Routes a unit among several shards. It also depends on those that are `watched`.
+    fn route(&self, forwarder: &Forwarder, commands: &[u8], db: u16, watched: &[ShardId]) -> Route;
+    /// Counts a unit that cannot run across shards, and returns its error.
+    fn cross_slot_error(&self, commands: &[u8], db: u16) -> CommandError;
+    /// Like [`Environment::cross_slot_error`], if its size is the reason.
+    fn too_large_error(&self, commands: &[u8], db: u16) -> CommandError;
+    /// The options of a transaction across shards that follow from the connection's settings.
+    fn transaction_options(&self, has_caching_override: bool) -> Options;
+    /// The shard of a unit that has keys of one shard, and concerns no other data.
     fn shard_of(&self, commands: &[u8], db: u16) -> Option<ShardId>;
     /// Whether a unit may be sent ahead of those for other shards.
     fn may_reorder(&self) -> bool;
@@ -54,8 +57,9 @@ pub trait Environment {
 
 /// Where a unit runs.
 pub enum Route {
-    /// On one shard, with the slot of its keys.
-    Shard(Target, Option<WatchedSlot>),
+    Shard(Target),
+    /// As a transaction across shards.
+    Transaction,
     Split(Box<Split>),
     Refused(CommandError),
 }
@@ -82,7 +86,9 @@ impl Client {
         env: &impl Environment,
     ) -> Result<(), Effect> {
         let mut target = Target { shard: forwarder.own_shard, needs_ownership: false };
-        let is_routed = !env.is_single_shard() || self.pipeline.split.is_some();
+        let is_routed = !env.is_single_shard()
+            || self.pipeline.split.is_some()
+            || self.pipeline.watched.iter().any(|it| *it != target.shard);
         if (is_routed || forwarder.stream(target.shard).is_none())
             && let Some(error) = env.membership_error()
         {
@@ -91,19 +97,37 @@ impl Client {
         for (index, unit) in self.units.iter_mut().enumerate() {
             unit.is_sent = index == 0 || !is_routed && unit.needs_leader();
         }
-        if is_routed {
-            let Some(routed) = self.route_first(forwarder, env)? else {
-                return self.send_parts(forwarder, env);
-            };
-            target = routed;
-            self.add_following_units(target.shard, env);
-        }
-        let stream = forwarder.stream(target.shard);
-        let epoch = stream.as_ref().map(|it| it.epoch);
-        if self.units[0].kind.watch().is_some_and(|watch| Some(watch.epoch) != epoch) {
+        let is_open =
+            |(shard, epoch): &(_, _)| forwarder.stream(*shard).is_some_and(|it| it.epoch == *epoch);
+        if self.units[0].kind.watch().is_some_and(|watch| !watch.epochs.iter().all(is_open)) {
             return Err(Effect::NullArray);
         }
-        if stream.is_some() {
+        if self.pipeline.split.is_some() {
+            return self.send_parts(forwarder, env);
+        }
+        if is_routed {
+            target = match self.route_first(forwarder, env) {
+                Route::Shard(target) => target,
+                Route::Transaction
+                    if self.submit_run(forwarder, /* needs_transaction */ true, env) =>
+                {
+                    return Ok(());
+                }
+                Route::Transaction => return self.submit_first(forwarder, env),
+                Route::Split(split) => {
+                    self.pipeline.split = Some(split);
+                    return self.send_parts(forwarder, env);
+                }
+                Route::Refused(error) => return Err(Effect::Error(error)),
+            };
+            self.add_following_units(target.shard, env);
+            if !env.may_reorder()
+                && self.submit_run(forwarder, /* needs_transaction */ false, env)
+            {
+                return Ok(());
+            }
+        }
+        if forwarder.is_connected(target.shard) {
             let commands = self.sent_commands();
             self.send(forwarder, target, commands, env);
         } else {
@@ -112,35 +136,10 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the target of the first unit, or `None` if that is split.
-    fn route_first(
-        &mut self,
-        forwarder: &Forwarder,
-        env: &impl Environment,
-    ) -> Result<Option<Target>, Effect> {
-        if self.pipeline.split.is_some() {
-            return Ok(None);
-        }
-        let unit = &mut self.units[0];
-        let watch = if let UnitKind::Watch(_) = unit.kind { self.watch } else { unit.kind.watch() };
-        let is_current =
-            |it: &WatchedSlot| it.colocation_version == env.topology().colocation().version;
-        let watched = watch.and_then(|watch| watch.slot).filter(is_current);
-        let route =
-            env.route(forwarder, &self.pipeline.commands[unit.range.clone()], unit.db, watched);
-        match (route, &mut unit.kind) {
-            (Route::Refused(error), _) => Err(Effect::Error(error)),
-            (Route::Split(split), _) => {
-                self.pipeline.split = Some(split);
-                Ok(None)
-            }
-            (Route::Shard(target, slot), UnitKind::Watch(routed_by)) => {
-                *routed_by = slot;
-                Ok(Some(target))
-            }
-            _ if watch.is_some() && watched.is_none() => Err(Effect::NullArray),
-            (Route::Shard(target, _), _) => Ok(Some(target)),
-        }
+    fn route_first(&self, forwarder: &Forwarder, env: &impl Environment) -> Route {
+        let unit = &self.units[0];
+        let watched: Vec<_> = unit.kind.watch().iter().flat_map(|it| it.shards()).collect();
+        env.route(forwarder, &self.pipeline.commands[unit.range.clone()], unit.db, &watched)
     }
 
     /// Marks the units after the first that can be sent to `shard` with it.
@@ -219,7 +218,7 @@ impl Client {
         Ok(())
     }
 
-    fn hold(&mut self, forwarder: &mut Forwarder, shard: ShardId) {
+    pub(super) fn hold(&mut self, forwarder: &mut Forwarder, shard: ShardId) {
         let was_accepted = self.pipeline.held_since.is_some() || self.pipeline.is_blocked;
         if was_accepted || forwarder.held_bytes < HELD_BYTES_MAX {
             self.phase = Phase::Held(shard);
@@ -228,7 +227,8 @@ impl Client {
         }
     }
 
-    fn send(
+    /// A request without commands waits for the delivery of the messages in the log.
+    pub(super) fn send(
         &mut self,
         forwarder: &mut Forwarder,
         target: Target,
@@ -247,12 +247,13 @@ impl Client {
         let elapsed = pipeline.started_at.filter(|_| may_block).map(|it| env.now() - it);
         let request = wire::Request {
             number,
+            awaits_delivery: commands.is_empty(),
             commands,
             db: self.units[0].db.into(),
             resp3: pipeline.protocol == Protocol::Resp3,
             may_block,
             elapsed_ms: elapsed.map_or(0, |elapsed| elapsed.as_millis() as u64),
-            keeps_watches: pipeline.keeps_watches,
+            keeps_watches: pipeline.watched.contains(&shard),
             has_caching_override: pipeline.has_caching_override,
             ownership: needs_ownership.then(|| ownership(&env.topology(), shard)),
             is_routed: is_part || !env.is_single_shard(),

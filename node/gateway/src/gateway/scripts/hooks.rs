@@ -137,7 +137,9 @@ impl ScriptHooks for NodeScriptHooks {
         let Some(ActiveScript { gateway, .. }) = &*self.script.borrow() else { return error };
         let topology = gateway.cluster.view.topology();
         let mut set = KeySet::new(topology.colocation());
-        keys.iter().for_each(|key| set.add(db, key));
+        for key in keys {
+            set.add(db, key);
+        }
         cross_slot::with_rule(&error, &gateway.cross_slot.record(&set, db, "eval"))
     }
 

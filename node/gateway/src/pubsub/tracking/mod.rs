@@ -192,7 +192,7 @@ impl Tracking {
         }
     }
 
-    fn track_key(&self, key: &[u8], client: u64) {
+    pub(crate) fn track_key(&self, key: &[u8], client: u64) {
         if let Some(position) = self.effect_position.get() {
             self.entry_reads.borrow_mut().push_back((position, key.to_vec(), client));
             return;

@@ -5,7 +5,8 @@
 
 use quoris_engine::Args;
 use quoris_engine::spec::Group;
-use quoris_shard_api::{CommandInfo, Frontend, ItemKind, ShardEvent};
+use quoris_shard_api::{Client as _, CommandInfo, Frontend, ItemKind, LockSubject, ShardEvent};
+use quoris_transactions::locks::Access;
 
 use super::queues::{Attempt, Waiter};
 use crate::service::Service;
@@ -41,22 +42,33 @@ impl<F: Frontend> Service<F> {
     /// Adds an attempt for one waiter to the open batch. For `XREAD` it is a read and is not logged.
     pub(super) fn enqueue_attempt(&self, waiter: &Waiter<F::Client>) {
         let command = &waiter.command;
-        let serves = |key| {
-            let slot = self.engine.metadata().colocation().slot_of(command.db, key);
-            self.holds.serves(&self.engine, slot)
+        let (info, args) = (self.command(command.command_index), command.args());
+        let is_sealed = |index, _| {
+            let slot = self.engine.metadata().colocation().slot_of(command.db, args.get(index));
+            !self.holds.serves(&self.engine, slot)
         };
-        if !command.keys().take(1).all(serves) {
+        if info.command.find_key(&args, is_sealed).is_some() || !self.has_locks_for(waiter) {
             // No write may follow the slot's seal in the log. The waiter is redirected when the
             // migration completes, or tried again if it is aborted.
             return self.blocked.signal_keys_ready(command);
         }
         waiter.attempt.replace(Attempt::InFlight { pending_unblock: None });
-        if self.command(command.command_index).needs_budget {
+        if info.needs_budget {
             self.add_budget(BudgetScope::Command);
         }
         let kind =
             if command.is_read_command { ItemKind::BlockedRead } else { ItemKind::BlockedWrite };
         self.open_batch.borrow_mut().push(&waiter.client, &command.retry_request(), kind);
+    }
+
+    /// Queues the waiter unless no transaction across shards has locked its keys.
+    fn has_locks_for(&self, Waiter { client, command, .. }: &Waiter<F::Client>) -> bool {
+        let (args, db) = (command.args(), command.db);
+        let subject =
+            LockSubject::Command { command: self.command(command.command_index), args, db };
+        let has_locks = self.transactions.participant.borrow().has_locks();
+        self.is_participant()
+            && (!has_locks || self.lock_for_client(client.id(), subject, true) == Access::Granted)
     }
 
     /// Serves or schedules attempts for the waiters on keys that were signaled as ready.

@@ -69,6 +69,27 @@ pub(super) const FIELDS: Fields = &[
         "quoris_forwarding_failed_commands",
         "Forwarded commands that timed out, were stopped or lost their reply",
     )),
+    same_name(counter(
+        "quoris_transactions_committed",
+        "Transactions across shards that this gateway has completed",
+    )),
+    same_name(counter(
+        "quoris_transactions_conflicts",
+        "Attempts of such transactions that found a key locked",
+    )),
+    same_name(counter(
+        "quoris_transactions_aborted",
+        "Attempts of such transactions that failed for another reason",
+    )),
+    same_name(counter(
+        "quoris_transactions_lock_waits",
+        "Times that an ordinary request found a key locked",
+    )),
+    same_name(gauge(
+        "quoris_transactions_prepared_parts",
+        "Parts of transactions that await their decision",
+    )),
+    same_name(gauge("quoris_transactions_stuck_parts", "Prepared parts whose decision is overdue")),
     same_name(gauge(
         "quoris_forwarding_stored_bytes",
         "Large replies that are stored until their gateway has received them",

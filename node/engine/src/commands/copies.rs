@@ -1,0 +1,95 @@
+//! The internal commands with which a transaction across shards copies a key to its gateway, and
+//! stores the result.
+//!
+//! ```text
+//! copy    expiration time in ms, or 0 (u64, little-endian) | flags (u8) | DUMP payload
+//! ```
+//!
+//! The copy of a missing key is empty.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use quoris_resp::Writer;
+use quoris_types::version::TRANSACTIONS;
+
+use crate::command::context::{Expiry, ReadCx, WriteCx};
+use crate::command::effects::{Effect, EventClass};
+use crate::command::growth::logical_bytes;
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, string};
+use crate::command::{Args, Command, Run};
+use crate::error::{REPLY_TOO_LARGE, Result, SYNTAX};
+use crate::keyspace::{Entry, ValueBuilder, rdb};
+
+pub(super) const COMMANDS: &[Command] = &[LOAD, STORE];
+
+const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
+const RAW: u8 = 1;
+const BLESSED: u8 = 2;
+
+/// `QUORIS.LOAD key`
+pub const LOAD: Command = Command {
+    spec: Spec::new("quoris.load", Group::Generic, "0.1.0", "Returns a copy of a key.")
+        .args(&[key("key").access(KeyAccess::READ)])
+        .flags(FLAGS)
+        .min_engine_version(TRANSACTIONS),
+    run: Run::Read(load),
+};
+
+/// `QUORIS.STORE key copy [event ...]`
+///
+/// Each event is the letter of its class, followed by its name. The command has no memory budget,
+/// because it must not fail after its transaction has committed.
+pub const STORE: Command = Command {
+    spec: Spec::new("quoris.store", Group::Generic, "0.1.0", "Replaces a key with a copy.")
+        .args(&[
+            key("key").access(KeyAccess::OVERWRITE),
+            string("copy"),
+            string("event").optional().multiple(),
+        ])
+        .flags(FLAGS)
+        .min_engine_version(TRANSACTIONS),
+    run: Run::Write(store),
+};
+
+pub(crate) fn encode(entry: Option<&Entry>) -> Vec<u8> {
+    let Some(entry) = entry else { return Vec::new() };
+    let flags = u8::from(entry.is_raw()) * RAW + u8::from(entry.is_blessed()) * BLESSED;
+    [&entry.expire_at_ms().unwrap_or(0).to_le_bytes()[..], &[flags], &rdb::dump(entry)].concat()
+}
+
+fn load(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let entry = cx.entry(&cx.key(&args, 1));
+    if entry.is_some_and(|entry| logical_bytes(entry.value()) > reply.remaining()) {
+        return Err(REPLY_TOO_LARGE);
+    }
+    reply.bulk(&encode(entry));
+    Ok(())
+}
+
+fn store(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let key = cx.key(&args, 1);
+    let copy = match args.get(2).split_first_chunk::<9>() {
+        Some(([at_ms @ .., flags], payload)) => {
+            let builder = ValueBuilder::new(cx.hasher());
+            let loaded = rdb::restore(payload, &builder, usize::MAX, usize::MAX);
+            Some((u64::from_le_bytes(*at_ms), *flags, loaded.map_err(|_| SYNTAX)?.0.value))
+        }
+        None => None,
+    };
+    cx.remove(&key);
+    let notifies = core::mem::take(&mut cx.interests.notifications);
+    if let Some((at_ms, flags, value)) = copy {
+        cx.put(&key, value, if at_ms == 0 { Expiry::Clear } else { Expiry::At(at_ms) });
+        cx.mark_raw(&key, flags & RAW != 0);
+        cx.bless(&key, flags & BLESSED != 0);
+    }
+    cx.record_change(&key, EventClass::Generic, "restore");
+    for (letter, name) in args.from(3).filter(|_| notifies).filter_map(<[u8]>::split_first) {
+        let class = EventClass::from_letter(char::from(*letter));
+        let event = String::from_utf8_lossy(name).into_owned().into();
+        cx.effects.list.push(Effect::Notify { class, event, db: cx.db, key: key.bytes.to_vec() });
+    }
+    reply.ok();
+    Ok(())
+}

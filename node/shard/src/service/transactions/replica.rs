@@ -1,0 +1,178 @@
+//! Answers the participant's questions about the shard.
+
+use quoris_engine::error::{DB_OUT_OF_RANGE, OUT_OF_MEMORY, REPLY_TOO_LARGE, SYNTAX};
+use quoris_engine::growth::Estimate;
+use quoris_engine::spec::Flags;
+use quoris_engine::transactions::{CommandList, PartCommand};
+use quoris_engine::{Engine, ReadParams, Run};
+use quoris_resp::Writer;
+use quoris_shard_api::{Admission, CommandInfo, Frontend, KeyCheck, Leadership as _};
+use quoris_transactions::TransactionId;
+use quoris_transactions::locks::{LockSet, LockedKey, Mode, Target};
+use quoris_transactions::participant::{
+    Checked, Lock, PartRequest, Reading, Replica, Status, StepReply, rejection, reply,
+};
+use tokio::time::Instant;
+
+use crate::service::{Batch, Service};
+
+impl<F: Frontend> Replica for Service<F> {
+    fn lock_set(&self, keys: &[u8]) -> LockSet {
+        let lock = |key: LockedKey<'_>| (Target::Key(self.lock_id(key.db, key.name)), key.mode);
+        LockedKey::decode_all(keys).map(lock).collect()
+    }
+
+    fn read(
+        &self,
+        lock: &Lock,
+        locks: &LockSet,
+        follows_barrier: bool,
+    ) -> Checked<Option<Reading>> {
+        self.check_ownership(lock, locks)?;
+        if !follows_barrier && self.may_change_locked(locks) {
+            return Ok(None);
+        }
+        let engine = self.engine.borrow();
+        let applied_ms = engine.last_stamp().now_ms;
+        let time_ms =
+            if follows_barrier { applied_ms } else { self.clock.now_ms().max(applied_ms) };
+        let mut valid_until_ms = u64::MAX;
+        for key in LockedKey::decode_all(&lock.keys) {
+            match engine.next_expiry_ms(key.db, key.name) {
+                Some(at_ms) if at_ms <= time_ms && time_ms > applied_ms => return Ok(None),
+                Some(at_ms) if key.mode == Mode::Shared => {
+                    valid_until_ms = valid_until_ms.min(at_ms)
+                }
+                _ => {}
+            }
+        }
+        let watches = || self.check_watches(lock.watcher, /* writes */ false, time_ms);
+        if lock.watcher != 0 && watches() == KeyCheck::Failed {
+            return Err(reply(Status::WatchFailed));
+        }
+        let replies = self.run_reads(&engine, lock, time_ms).ok_or(reply(Status::TooLarge))?;
+        self.accountant.note_allocation(replies.len());
+        Ok(Some(Reading { replies: replies.into(), time_ms, valid_until_ms }))
+    }
+
+    fn has_lease(&self) -> bool {
+        self.leader_state(Instant::now(), 0, 0).has_lease
+    }
+
+    fn applied_time_ms(&self) -> u64 {
+        self.engine.metadata().last_stamp().now_ms
+    }
+
+    fn admit(&self, lock: &Lock, part: &PartRequest, reserved_bytes: u64) -> Checked<Option<u64>> {
+        let (mut total, mut reply_bytes) = (Estimate::default(), 0);
+        let (engine, mut is_denyoom) = (self.engine.metadata(), part.growth_bytes > 0);
+        CommandList::for_each(&part.commands, |PartCommand { db, args, .. }| {
+            let Some(command) = engine.resolve(&args) else { return };
+            let Estimate { min, max, transient } = engine.estimate_growth(db, command, &args);
+            (total.min, total.max) = (total.min + min, total.max + max);
+            total.transient = total.transient.max(transient);
+            reply_bytes += engine.estimate_reply_bytes(db, command, &args);
+            is_denyoom |= command.spec.flags.has(Flags::DENYOOM);
+        });
+        drop(engine);
+        // A snapshot holds a prepared part in one piece.
+        if reply_bytes as u64 > lock.reply_bytes_max.min(self.accountant.output_bytes_max() as u64)
+            || part.commands.len() + lock.keys.len() > self.accountant.element_bytes_max()
+        {
+            return Err(reply(Status::TooLarge));
+        }
+        let bytes = part.growth_bytes.max(part.commands.len() as u64);
+        if is_denyoom && bytes > CommandInfo::LARGE_REQUEST_BYTES as u64 {
+            (total.min, total.max) = (total.min + bytes, total.max + bytes);
+        }
+        let admission = if is_denyoom && self.eviction.is_out_of_memory() {
+            if self.eviction.is_freeing_memory() { Admission::Wait } else { Admission::Reject }
+        } else {
+            self.shard.admission.admit(total, reserved_bytes + self.batch_reservations(), false)
+        };
+        match admission {
+            Admission::Admit => Ok(Some(total.max)),
+            Admission::Wait => Ok(None),
+            Admission::Reject => Err(rejection(&OUT_OF_MEMORY)),
+        }
+    }
+
+    fn outcome(&self, session: u64, id: TransactionId) -> StepReply {
+        let sessions = self.engine.metadata().sessions();
+        match sessions.find(session, id) {
+            Some(executed) => {
+                let replies = self.transactions.replies.borrow_mut().remove(&id);
+                let data = replies.or_else(|| executed.replies.clone()).map(Into::into);
+                StepReply { data, ..reply(Status::Executed) }
+            }
+            None if self.engine.metadata().transactions().prepared().contains_key(&id) => {
+                reply(Status::Prepared)
+            }
+            None => reply(Status::Aborted),
+        }
+    }
+}
+
+impl<F: Frontend> Service<F> {
+    fn check_ownership(&self, lock: &Lock, locks: &LockSet) -> Checked {
+        let (engine, cluster) = (self.engine.metadata(), self.shard.cluster());
+        let (placement, keys) = (engine.placement(), || LockedKey::decode_all(&lock.keys));
+        let is_available = self.accepts_writes()
+            && self.shard.can_serve()
+            && !(lock.writes
+                && self.sync_pacing.is_active()
+                && self.sync_pacing.holds_writes(Instant::now()))
+            && placement.colocation().version == lock.colocation_version
+            && locks.slots().all(|slot| cluster.owns(slot) && self.serves(slot))
+            && (placement.is_plain() || keys().all(|key| !placement.is_blocked(key.db, key.name)));
+        if !is_available {
+            Err(reply(Status::Unavailable))
+        } else if keys().any(|key| key.db >= engine.settings().databases) {
+            Err(rejection(&DB_OUT_OF_RANGE))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether a write that is open or in flight may change one of these keys. An active expiry in
+    /// flight removes only keys that are due, which the caller checks.
+    fn may_change_locked(&self, locks: &LockSet) -> bool {
+        let mut may_change = false;
+        let check = |batch: &Batch<F>| {
+            for item in batch.items.iter().filter(|item| item.kind.is_logged()) {
+                let (command, args) = (self.command(item.command_index), batch.args(item));
+                self.for_each_target(command, &args, item.db, |target| {
+                    may_change |= !matches!(target, Target::Key(id) if !locks.covers(id));
+                });
+            }
+        };
+        let pending = self.pending_batches.borrow();
+        pending.batches().chain([&*self.open_batch.borrow()]).for_each(check);
+        may_change
+            || pending.has_in_doubt()
+            || !self.engine.is_committed()
+            || self.eviction.is_evicting()
+    }
+
+    /// Returns `None` if the replies exceed a limit.
+    fn run_reads(&self, engine: &Engine, lock: &Lock, now_ms: u64) -> Option<Vec<u8>> {
+        let limit = self.accountant.output_bytes_max().min(lock.reply_bytes_max as usize);
+        let (mut replies, mut seed) = (Some(Vec::new()), self.shard.cluster().peers.next_seed());
+        CommandList::for_each(&lock.reads, |PartCommand { db, protocol, args }| {
+            let Some(output) = &mut replies else { return };
+            let mut reply = Writer::new(output, protocol).with_limit(limit);
+            let Some(command) = engine.resolve(&args).filter(|it| matches!(it.run, Run::Read(_)))
+            else {
+                return reply.error(SYNTAX.as_str());
+            };
+            seed = seed.wrapping_add(1);
+            let updates_access = !lock.no_touch || command.spec.name == "touch";
+            let params = ReadParams { db, now_ms, expiry_cutoff_ms: 0, seed, updates_access };
+            let result = engine.read(params, command, args, &mut reply);
+            if result == Err(REPLY_TOO_LARGE) || reply.is_truncated() {
+                replies = None;
+            }
+        });
+        replies
+    }
+}

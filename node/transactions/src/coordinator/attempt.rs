@@ -1,0 +1,392 @@
+//! One attempt of a transaction, from its lock requests to its outcome.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quoris_engine::error::WRONG_TYPE;
+use quoris_proto::forwarding::step::Kind;
+use quoris_proto::forwarding::step_reply::Status;
+use quoris_proto::forwarding::{Lock, Part, Step, StepReply, Unit};
+use quoris_topology::ShardId;
+use tokio::time::Instant;
+
+use super::plan::{CopyResult, Plan, Unmet};
+use super::request::{Request, Retry};
+use super::{Limits, Output};
+use crate::{BYTES_MAX, TIME_DIFFERENCE_MS_MAX, TransactionId};
+
+/// The limit on the replies of each shard, unless the request is [large](Retry::is_large).
+pub(super) const SMALL_BYTES_MAX: usize = 1 << 20;
+
+const TIMES_DIFFER: &str =
+    "ERR The times of the shards differ by more than a minute; run cluster-cli doctor";
+
+/// Why an attempt has executed nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    Conflict,
+    Expired,
+    TimedOut,
+    /// A request was withdrawn.
+    Canceled,
+    Unavailable(ShardId),
+    /// The stream has ended while the leader had the reads.
+    Interrupted(ShardId),
+    WatchFailed,
+    TooLarge,
+    Rejected(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Locking,
+    /// A [`CopyJob`](super::CopyJob) is running.
+    Computing,
+    Preparing,
+    Deciding,
+    Committing,
+    /// The home has no decision. The other writers must confirm that they have executed nothing.
+    Aborting(Failure),
+    // The attempt has ended.
+    Committed,
+    Failed(Failure),
+    Unknown,
+}
+
+/// The attempt's state on one shard.
+#[derive(Default)]
+struct Peer {
+    /// It may hold locks.
+    is_involved: bool,
+    is_awaited: bool,
+    /// Since when it has had no stream.
+    lost_at: Option<Instant>,
+    /// The time of its grant.
+    time_ms: Option<u64>,
+    part: Bytes,
+    /// An entry that is not before the one that has executed its part.
+    log_index: Option<u64>,
+}
+
+pub(super) struct Attempt {
+    id: TransactionId,
+    pub(super) requests: Vec<Request>,
+    pub(super) plan: Plan,
+    pub(super) retry: Retry,
+    pub(super) phase: Phase,
+    pub(super) started_at: Instant,
+    /// When the latest step was sent.
+    step_at: Instant,
+    /// The shards whose stream has ended during the attempt.
+    pub(super) lost_shards: Vec<ShardId>,
+    /// Indexed like the shards of the plan.
+    peers: Vec<Peer>,
+    causal_time_ms: u64,
+    reply_bytes_max: usize,
+    pub(super) outputs: VecDeque<Output>,
+}
+
+impl Attempt {
+    pub(super) fn start(
+        id: TransactionId,
+        requests: Vec<Request>,
+        shards: &[ShardId],
+        limits: &Limits,
+        now: Instant,
+    ) -> Self {
+        let retry = Retry {
+            waits: requests.iter().any(|it| it.retry.waits),
+            is_exclusive: requests.iter().any(|it| it.retry.is_exclusive),
+            ..requests[0].retry
+        };
+        let reply_bytes_max = match retry.is_large {
+            false => SMALL_BYTES_MAX,
+            true if requests[0].copied.is_empty() => limits.reply_bytes_max,
+            // The gateway holds the copies, their values, and the changes.
+            true => BYTES_MAX.min(limits.reply_bytes_max / 4),
+        };
+        let mut attempt = Attempt {
+            id,
+            plan: Plan::new(&requests, shards, retry.is_exclusive),
+            requests,
+            retry,
+            phase: Phase::Locking,
+            started_at: now,
+            step_at: now,
+            lost_shards: Vec::new(),
+            peers: shards.iter().map(|_| Peer::default()).collect(),
+            causal_time_ms: 0,
+            reply_bytes_max,
+            outputs: VecDeque::new(),
+        };
+        attempt.advance(now);
+        attempt
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self.phase, Phase::Committed | Phase::Failed(_) | Phase::Unknown)
+    }
+
+    /// Whether the decision has not been sent, so that the coordinator may abort on its own.
+    fn is_undecided(&self) -> bool {
+        matches!(self.phase, Phase::Locking | Phase::Computing | Phase::Preparing)
+    }
+
+    /// Whether the next stream to `shard` must keep the replies of its part.
+    pub(super) fn is_in_doubt(&self, shard: ShardId) -> bool {
+        !self.is_undecided() && self.index_of(shard).is_some_and(|at| self.peers[at].is_involved)
+    }
+
+    /// The writers, each with an entry that is not before its part.
+    pub(super) fn writes(&self) -> Vec<(ShardId, u64)> {
+        let peers = self.plan.shards.iter().zip(&self.peers);
+        peers.filter_map(|(shard, peer)| Some((shard.id, peer.log_index?))).collect()
+    }
+
+    pub(super) fn on_reply(&mut self, shard: ShardId, reply: StepReply, now: Instant) {
+        let Some(at) = self.index_of(shard).filter(|at| self.peers[*at].is_awaited) else { return };
+        self.causal_time_ms = self.causal_time_ms.max(reply.causal_time_ms);
+        let (peer, status) = (&mut self.peers[at], reply.status());
+        peer.is_awaited = false;
+        peer.is_involved = matches!(status, Status::Granted | Status::Prepared);
+        match (&self.phase, status) {
+            (Phase::Locking, Status::Granted) => {
+                peer.time_ms = Some(reply.time_ms);
+                self.plan.shards[at].reads.replies = reply.data.unwrap_or_default();
+            }
+            (Phase::Preparing, Status::Prepared | Status::Unlocked)
+            | (Phase::Aborting(_), Status::Aborted) => {}
+            (Phase::Deciding | Phase::Committing, Status::Executed) => {
+                peer.log_index = Some(reply.log_index);
+                self.plan.shards[at].part.replies = reply.data.unwrap_or_default();
+            }
+            // The entry was lost.
+            (Phase::Committing | Phase::Aborting(_), Status::Prepared) => self.finish_on(at),
+            // A disaster has discarded a part or the decision.
+            (Phase::Committing | Phase::Aborting(_), _) => self.phase = Phase::Unknown,
+            (Phase::Deciding, _) => self.finish(Phase::Aborting(failure_of(shard, &reply))),
+            _ => self.abort(failure_of(shard, &reply)),
+        }
+        self.advance(now);
+    }
+
+    pub(super) fn on_computed(&mut self, result: Result<CopyResult, Failure>, now: Instant) {
+        match result {
+            Ok(result) => {
+                self.plan.add_changes(result);
+                self.prepare();
+            }
+            Err(failure) => self.abort(failure),
+        }
+        self.step_at = now;
+        self.advance(now);
+    }
+
+    pub(super) fn on_stream_lost(&mut self, shard: ShardId, now: Instant) {
+        let Some(at) = self.index_of(shard) else { return };
+        self.peers[at].lost_at = Some(now);
+        self.lost_shards.push(shard);
+        if self.phase == Phase::Locking && self.peers[at].is_awaited {
+            self.abort(Failure::Interrupted(shard));
+        } else if self.is_undecided() {
+            self.abort(Failure::Unavailable(shard));
+        }
+    }
+
+    pub(super) fn on_stream_opened(&mut self, shard: ShardId) {
+        let Some(at) = self.index_of(shard) else { return };
+        if self.peers[at].lost_at.take().is_some() && self.peers[at].is_awaited {
+            self.finish_on(at);
+        }
+    }
+
+    /// The shard can no longer tell whether it has executed its part.
+    pub(super) fn on_session_lost(&mut self, shard: ShardId) {
+        if self.is_in_doubt(shard) {
+            self.phase = Phase::Unknown;
+        }
+    }
+
+    pub(super) fn check_timeouts(&mut self, limits: &Limits, now: Instant) {
+        let is_lost = |it: &Peer| it.lost_at.is_some_and(|at| now - at >= limits.request_timeout);
+        let holds_locks = self.peers.iter().any(|it| it.time_ms.is_some());
+        let timeout = match self.phase {
+            Phase::Locking | Phase::Preparing if self.retry.is_large => Duration::MAX,
+            Phase::Locking if !holds_locks => limits.request_timeout,
+            // Other requests wait for the shards that have answered.
+            Phase::Locking | Phase::Preparing => {
+                limits.step_timeout * (1 << self.retry.timeouts.min(8))
+            }
+            _ => Duration::MAX,
+        };
+        if now - self.step_at >= timeout {
+            self.abort(Failure::TimedOut);
+        } else if self.peers.iter().any(|it| it.is_awaited && is_lost(it)) {
+            self.phase = Phase::Unknown;
+        }
+    }
+
+    /// Withdraws the attempt, unless that is too late.
+    pub(super) fn cancel(&mut self) {
+        if self.is_undecided() {
+            self.abort(Failure::Canceled);
+        }
+    }
+
+    /// Takes the next steps, once all replies to the current one have arrived.
+    fn advance(&mut self, now: Instant) {
+        while self.peers.iter().all(|it| !it.is_awaited) {
+            self.step_at = now;
+            match (&self.phase, self.plan.home) {
+                (Phase::Locking, _) => self.lock_or_compute(),
+                (Phase::Preparing, Some(home)) => {
+                    self.phase = Phase::Deciding;
+                    let others = self.plan.shards.iter().enumerate();
+                    let others = others.filter(|(at, it)| *at != home && it.is_writer);
+                    let part = self.part(home, others.flat_map(|it| *it.1.id.as_bytes()).collect());
+                    self.request(home, Kind::Decide(part));
+                }
+                (Phase::Deciding, _) => self.finish(Phase::Committing),
+                (Phase::Preparing | Phase::Committing, _) => {
+                    self.phase = Phase::Committed;
+                    for at in self.select(|it| it.log_index.is_some()) {
+                        self.send(at, Kind::Forget(Unit {}));
+                    }
+                }
+                (Phase::Aborting(failure), _) => self.phase = Phase::Failed(failure.clone()),
+                _ => return,
+            }
+        }
+    }
+
+    fn lock_or_compute(&mut self) {
+        let read_bytes: usize = self.plan.shards.iter().map(|it| it.reads.replies.len()).sum();
+        // One shard at a time also keeps the sum of large replies within the limit.
+        let (waits, unlocked) =
+            (self.retry.waits || self.retry.is_large, self.select(|it| !it.is_involved));
+        let used_bytes = if self.retry.is_large { read_bytes } else { 0 };
+        for &at in unlocked.iter().take(if waits { 1 } else { usize::MAX }) {
+            let reply_bytes_max = self.reply_bytes_max.saturating_sub(used_bytes) as u64;
+            let lock = Lock { waits, reply_bytes_max, ..self.lock(at) };
+            self.request(at, Kind::Lock(lock));
+        }
+        if !unlocked.is_empty() {
+            return;
+        }
+        let times = || self.peers.iter().filter_map(|it| it.time_ms);
+        let (earliest_ms, latest_ms) = times().min().zip(times().max()).unwrap_or_default();
+        let differ = latest_ms - earliest_ms > TIME_DIFFERENCE_MS_MAX;
+        if differ && self.requests[0].writes() {
+            return self.abort(Failure::Rejected(TIMES_DIFFER.into()));
+        }
+        match self.plan.compute(&self.requests, earliest_ms) {
+            Ok(None) => self.prepare(),
+            Ok(Some(job)) => {
+                self.phase = Phase::Computing;
+                self.requests[0].copied_bytes = job.keys.iter().map(|it| it.copy.len()).sum();
+                self.outputs.push_back(Output::Compute(self.id, job));
+            }
+            Err(Unmet::False) => self.abort(Failure::WatchFailed),
+            Err(Unmet::WrongType) => self.abort(Failure::Rejected(WRONG_TYPE.as_str().into())),
+        }
+    }
+
+    fn lock(&mut self, at: usize) -> Lock {
+        let (shard, first) = (&mut self.plan.shards[at], &self.requests[0]);
+        let awaited = self.requests.iter().flat_map(Request::awaited_keys);
+        let client_if = |condition| if condition { first.options.client } else { 0 };
+        Lock {
+            keys: std::mem::take(&mut shard.keys).into(),
+            reads: std::mem::take(&mut shard.reads.commands).into_bytes().into(),
+            colocation_version: first.colocation_version,
+            acl_version: first.options.acl_version,
+            writes: first.writes(),
+            no_touch: first.options.no_touch,
+            watcher: client_if(first.options.watched.contains(&shard.id)),
+            tracker: client_if(first.options.is_tracked),
+            subscriptions: awaited.filter(|key| key.shard == shard.id).map(|key| key.id).collect(),
+            ..Lock::default()
+        }
+    }
+
+    fn prepare(&mut self) {
+        for (peer, shard) in self.peers.iter_mut().zip(&mut self.plan.shards) {
+            peer.part = std::mem::take(&mut shard.part.commands).into_bytes().into();
+        }
+        if self.peers.iter().map(|it| it.part.len()).sum::<usize>() > BYTES_MAX {
+            return self.abort(Failure::TooLarge);
+        }
+        self.phase = Phase::Preparing;
+        for at in 0..self.peers.len() {
+            match self.plan.home {
+                Some(home) if home == at => {}
+                Some(home) if self.plan.shards[at].is_writer => {
+                    let part = self.part(at, self.plan.shards[home].id.as_bytes().to_vec());
+                    self.request(at, Kind::Prepare(part));
+                }
+                _ => self.request(at, Kind::Unlock(Unit {})),
+            }
+        }
+    }
+
+    fn part(&mut self, at: usize, peers: Vec<u8>) -> Part {
+        let commands = std::mem::take(&mut self.peers[at].part);
+        Part {
+            commands,
+            peers: peers.into(),
+            growth_bytes: self.plan.shards[at].growth_bytes as u64,
+        }
+    }
+
+    fn abort(&mut self, failure: Failure) {
+        assert!(self.is_undecided(), "only the home can abort after the decision was sent");
+        self.phase = Phase::Failed(failure);
+        for at in self.select(|it| it.is_involved) {
+            self.send(at, Kind::Abort(false));
+        }
+    }
+
+    /// Passes the home's outcome on to the other writers.
+    fn finish(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.select(|it| it.is_involved).into_iter().for_each(|at| self.finish_on(at));
+    }
+
+    /// Sends a step that can be repeated. On the home, it settles a decision in doubt.
+    fn finish_on(&mut self, at: usize) {
+        let commits = self.phase == Phase::Committing;
+        self.request(at, if commits { Kind::Commit(Unit {}) } else { Kind::Abort(true) });
+    }
+
+    fn request(&mut self, at: usize, kind: Kind) {
+        (self.peers[at].is_involved, self.peers[at].is_awaited) = (true, true);
+        self.send(at, kind);
+    }
+
+    fn send(&mut self, at: usize, kind: Kind) {
+        if self.peers[at].lost_at.is_none() {
+            let step = Step { causal_time_ms: self.causal_time_ms, kind: Some(kind) };
+            self.outputs.push_back(Output::Send(self.plan.shards[at].id, self.id, step));
+        }
+    }
+
+    fn select(&self, matches: impl Fn(&Peer) -> bool) -> Vec<usize> {
+        (0..self.peers.len()).filter(|at| matches(&self.peers[*at])).collect()
+    }
+
+    fn index_of(&self, shard: ShardId) -> Option<usize> {
+        self.plan.shards.iter().position(|it| it.id == shard)
+    }
+}
+
+fn failure_of(shard: ShardId, reply: &StepReply) -> Failure {
+    match (reply.status(), &reply.data) {
+        (Status::Conflict, _) => Failure::Conflict,
+        (Status::Expired, _) => Failure::Expired,
+        (Status::WatchFailed, _) => Failure::WatchFailed,
+        (Status::TooLarge, _) => Failure::TooLarge,
+        (Status::Rejected, Some(text)) => Failure::Rejected(String::from_utf8_lossy(text).into()),
+        _ => Failure::Unavailable(shard),
+    }
+}

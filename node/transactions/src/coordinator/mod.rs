@@ -1,0 +1,464 @@
+//! The gateway's side of the protocol.
+//!
+//! Requests wait in a queue while they conflict with a running transaction of this gateway. Those
+//! that can start together are *merged* into one transaction, in the order of their arrival, which
+//! is the group commit of this protocol. If that fails for a reason that may concern only one of
+//! them, each is retried alone.
+
+mod attempt;
+mod method;
+mod plan;
+mod request;
+mod waiters;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use quoris_engine::CommandError;
+use quoris_proto::forwarding::step::Kind;
+use quoris_proto::forwarding::{Step, StepReply, Unit};
+use quoris_resp::encoded::is_null;
+use quoris_topology::ShardId;
+use tokio::time::Instant;
+
+use self::attempt::{Attempt, Failure, Phase, SMALL_BYTES_MAX};
+pub use self::plan::{CopyJob, CopyResult};
+use self::request::Class;
+pub use self::request::{Options, Refusal, Request};
+use self::waiters::Waiters;
+use crate::locks::LockId;
+use crate::{BYTES_MAX, ClientId, TransactionId};
+
+/// How often timeouts are checked, and the grants of slow transactions are renewed.
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
+const RUNNING_MAX: usize = 32;
+/// A transaction takes no further requests once it has this many keys, or bytes of commands.
+const MERGED_KEYS_MAX: usize = 2048;
+const MERGED_BYTES_MAX: usize = 256 << 10;
+/// Only this many of the oldest waiting requests keep later ones from overtaking them.
+const PROTECTED_MAX: usize = 16;
+
+/// The current configuration and memory of the gateway.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// How long a transaction that holds locks waits for a shard. It doubles with each timeout.
+    pub step_timeout: Duration,
+    /// `standalone-timeout`.
+    pub request_timeout: Duration,
+    pub reply_bytes_max: usize,
+}
+
+/// The result of a request. It has had no effect, except where that is stated.
+#[derive(Debug)]
+pub enum Outcome {
+    /// It was executed.
+    Done {
+        /// One per unit, or `None` if they were too large to be recovered.
+        replies: Option<Vec<u8>>,
+        /// The shards that have written, each with a log index at or after the write.
+        writes: Vec<(ShardId, u64)>,
+        /// The shard whose log has its pub/sub messages, if there are any.
+        publisher: Option<ShardId>,
+    },
+    /// It may have been executed, or may still be.
+    Unknown,
+    /// The blocking command has found nothing, and awaits an [`Output::Wake`]. Later attempts use
+    /// the given command, if there is one.
+    Blocked(Option<Vec<u8>>),
+    /// Submit it again after a pause. `has_reads` tells whether a leader was lost while it had the
+    /// reads, which may have caused that.
+    Unavailable {
+        shard: ShardId,
+        has_reads: bool,
+    },
+    /// It was canceled, or it is divisible and must be divided.
+    Returned,
+    /// A watched key has changed, or a condition does not hold.
+    WatchFailed,
+    TooLarge,
+    TimedOut,
+    Rejected(CommandError),
+}
+
+/// An action that the caller must perform.
+pub enum Output {
+    /// Send it on the current stream, if there is one.
+    Send(ShardId, TransactionId, Step),
+    /// Run the job, and call [`Coordinator::on_computed`].
+    Compute(TransactionId, CopyJob),
+    Finished(Box<Request>, Outcome),
+    /// The blocked client must submit its command again.
+    Wake(ClientId),
+    /// The client's blocking command has timed out, unless an attempt in flight serves it.
+    TimedOut(ClientId),
+}
+
+impl Output {
+    fn to_stream(shard: ShardId, kind: Kind) -> Self {
+        Output::Send(shard, 0, Step { causal_time_ms: 0, kind: Some(kind) })
+    }
+}
+
+/// Counts of attempts since the node started.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stats {
+    /// Includes those that have only read.
+    pub committed: u64,
+    /// Attempts that found a key locked.
+    pub conflicts: u64,
+    /// Attempts that failed for another reason.
+    pub aborted: u64,
+}
+
+/// Requests that will start as one transaction.
+#[derive(Default)]
+struct Group {
+    requests: Vec<Request>,
+    shards: Vec<ShardId>,
+    key_count: usize,
+    bytes: usize,
+}
+
+impl Group {
+    fn accepts(&self, request: &Request) -> bool {
+        let versions = |it: &Request| (it.options.acl_version, it.colocation_version);
+        let first = &self.requests[0];
+        let is_alone = |it: &Request| it.class == Class::Alone || it.retry.is_alone;
+        !(is_alone(first) || is_alone(request))
+            && (&first.class, versions(first)) == (&request.class, versions(request))
+            && self.key_count < MERGED_KEYS_MAX
+            && self.bytes < MERGED_BYTES_MAX
+    }
+
+    fn conflicts_with(&self, request: &Request) -> bool {
+        self.requests.iter().any(|it| request.locks.conflicts_with(&it.locks))
+    }
+
+    fn add(&mut self, request: Request) {
+        if self.shards != request.shards {
+            let all: BTreeSet<_> = self.shards.iter().chain(&request.shards).copied().collect();
+            self.shards = all.into_iter().collect();
+        }
+        self.key_count += request.keys.len();
+        self.bytes += request.size_bytes();
+        self.requests.push(request);
+    }
+}
+
+/// The transactions of one gateway.
+#[derive(Default)]
+pub struct Coordinator {
+    last_id: TransactionId,
+    queue: VecDeque<Request>,
+    /// A queued request may be able to start.
+    should_schedule: bool,
+    running: BTreeMap<TransactionId, Attempt>,
+    waiters: Waiters,
+    next_tick: Option<Instant>,
+    outputs: VecDeque<Output>,
+    task: Option<Waker>,
+    stats: Stats,
+}
+
+impl Coordinator {
+    /// `seed` is random, so that no two gateways use an ID at the same time.
+    pub fn new(seed: u64) -> Self {
+        Coordinator { last_id: 1 << 63 | seed >> 2, ..Coordinator::default() }
+    }
+
+    /// Queues a request. `shards` is [`Request::find_shards`], and each must have a stream. A client
+    /// has one request at a time.
+    pub fn submit(&mut self, mut request: Request, shards: Vec<ShardId>, now: Instant) {
+        request.complete(shards, now);
+        self.waiters.on_submit(&request, &mut self.outputs);
+        match request.size_bytes() {
+            bytes if bytes > BYTES_MAX => self.finish(request, Outcome::TooLarge),
+            bytes => {
+                let is_large = bytes > SMALL_BYTES_MAX;
+                (request.retry.is_large, request.retry.is_alone) = (is_large, is_large);
+                self.queue.push_back(request);
+                self.should_schedule = true;
+            }
+        }
+        self.wake_task();
+    }
+
+    /// Ends the client's request early, unless it has passed its commit point.
+    pub fn cancel(&mut self, client: ClientId) {
+        let is_own = |request: &Request| request.options.client == client;
+        self.dequeue(|request| is_own(request).then_some(Outcome::Returned));
+        self.update_all(|attempt| {
+            if let Some(request) = attempt.requests.iter_mut().find(|it| is_own(it)) {
+                request.is_canceled = true;
+                attempt.cancel();
+            }
+        });
+    }
+
+    /// Forgets that the client is blocked. It gets an [`Output::Wake`].
+    pub fn stop_waiting(&mut self, client: ClientId) {
+        self.waiters.remove(client, &mut self.outputs);
+        self.outputs.push_back(Output::Wake(client));
+        self.wake_task();
+    }
+
+    pub fn on_reply(&mut self, shard: ShardId, id: TransactionId, reply: StepReply, now: Instant) {
+        self.update(id, |attempt| attempt.on_reply(shard, reply, now));
+    }
+
+    /// Takes the result of an [`Output::Compute`]. An error aborts the transaction, which is retried
+    /// if that is `None`.
+    pub fn on_computed(
+        &mut self,
+        id: TransactionId,
+        result: Result<CopyResult, Option<CommandError>>,
+        now: Instant,
+    ) {
+        let rejected = |error: CommandError| Failure::Rejected(error.as_str().into());
+        let result = result.map_err(|error| error.map_or(Failure::Canceled, rejected));
+        self.update(id, |attempt| attempt.on_computed(result, now));
+    }
+
+    /// Wakes the clients that are blocked on a key, or on any.
+    pub fn on_key_changed(&mut self, key: Option<LockId>) {
+        match key {
+            Some(key) => self.waiters.on_key_changed(key, &mut self.outputs),
+            None => self.waiters.wake_all(&mut self.outputs),
+        }
+        self.wake_task();
+    }
+
+    pub fn on_stream_lost(&mut self, shard: ShardId, now: Instant) {
+        self.outputs.retain(|it| !matches!(it, Output::Send(to, ..) if *to == shard));
+        self.update_all(|attempt| attempt.on_stream_lost(shard, now));
+        let unavailable = || Outcome::Unavailable { shard, has_reads: false };
+        self.dequeue(|request| request.shards.contains(&shard).then(unavailable));
+        self.on_key_changed(None);
+    }
+
+    /// The transactions whose replies the next stream to `shard` must keep in its session.
+    pub fn in_doubt(&self, shard: ShardId) -> impl Iterator<Item = TransactionId> {
+        self.running.iter().filter(move |(_, it)| it.is_in_doubt(shard)).map(|(id, _)| *id)
+    }
+
+    pub fn is_running(&self, id: TransactionId) -> bool {
+        self.running.contains_key(&id)
+    }
+
+    pub fn on_stream_opened(&mut self, shard: ShardId) {
+        self.update_all(|attempt| attempt.on_stream_opened(shard));
+    }
+
+    /// The shard has discarded the gateway's session, or was removed.
+    pub fn on_session_lost(&mut self, shard: ShardId) {
+        self.update_all(|attempt| attempt.on_session_lost(shard));
+    }
+
+    pub fn stats(&self) -> Stats {
+        self.stats
+    }
+
+    /// Returns the next action. While this is pending, it is also due at the
+    /// [next deadline](Coordinator::next_deadline).
+    pub fn poll(&mut self, cx: &Context<'_>, limits: &Limits, now: Instant) -> Poll<Output> {
+        self.task = None;
+        // The clients that are answered now can submit their next requests first.
+        if self.outputs.is_empty() {
+            if self.next_tick.take_if(|at| *at <= now).is_some() {
+                self.tick(limits, now);
+            }
+            while std::mem::take(&mut self.should_schedule) {
+                self.schedule(limits, now);
+            }
+        }
+        let timed_out = || self.waiters.pop_timed_out(now).map(Output::TimedOut);
+        if let Some(output) = self.outputs.pop_front().or_else(timed_out) {
+            return Poll::Ready(output);
+        }
+        if !self.running.is_empty() {
+            self.next_tick.get_or_insert(now + TICK_INTERVAL);
+        }
+        self.task = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.next_tick.into_iter().chain(self.waiters.next_deadline()).min()
+    }
+
+    fn tick(&mut self, limits: &Limits, now: Instant) {
+        self.update_all(|attempt| attempt.check_timeouts(limits, now));
+        let slow = self.running.values().filter(|it| now - it.started_at >= TICK_INTERVAL);
+        let shards: BTreeSet<_> = slow.flat_map(|it| &it.plan.shards).map(|it| it.id).collect();
+        self.outputs
+            .extend(shards.into_iter().map(|it| Output::to_stream(it, Kind::Renew(Unit {}))));
+        self.should_schedule = true;
+    }
+
+    /// Starts the requests that conflict with no running transaction, and with no older request
+    /// that waits for one.
+    fn schedule(&mut self, limits: &Limits, now: Instant) {
+        let is_overdue = |at| now - at >= limits.request_timeout;
+        self.dequeue(|it| it.submitted_at.is_some_and(is_overdue).then_some(Outcome::TimedOut));
+        // A transaction that waits for a failed shard must not delay the requests for others.
+        let is_active = |it: &&Attempt| now - it.started_at < limits.step_timeout;
+        let active: Vec<_> = self.running.values().filter(is_active).collect();
+        let mut has_large = self.running.values().any(|it| it.retry.is_large);
+        let (mut groups, mut protected) = (Vec::<Group>::new(), Vec::<usize>::new());
+        for mut request in std::mem::take(&mut self.queue) {
+            let ahead = active.iter().map(|it| &it.plan.locks);
+            let mut ahead = ahead.chain(protected.iter().map(|at| &self.queue[*at].locks));
+            if ahead.any(|locks| request.locks.conflicts_with(locks)) {
+                protected.extend((protected.len() < PROTECTED_MAX).then_some(self.queue.len()));
+                request.has_waited = true;
+                self.queue.push_back(request);
+                continue;
+            }
+            let has_room = active.len() + groups.len() < RUNNING_MAX;
+            match choose_group(&groups, &request) {
+                Some(at) if at < groups.len() => groups[at].add(request),
+                Some(at) if has_room && !(request.retry.is_large && has_large) => {
+                    has_large |= request.retry.is_large;
+                    groups.push(Group::default());
+                    groups[at].add(request);
+                }
+                _ => self.queue.push_back(request),
+            }
+        }
+        for Group { requests, shards, .. } in groups {
+            self.last_id += 1;
+            let attempt = Attempt::start(self.last_id, requests, &shards, limits, now);
+            self.running.insert(self.last_id, attempt);
+            self.update(self.last_id, |_| {});
+        }
+    }
+
+    /// Finishes the queued requests that get an outcome.
+    fn dequeue(&mut self, outcome_of: impl Fn(&Request) -> Option<Outcome>) {
+        if self.queue.iter().all(|request| outcome_of(request).is_none()) {
+            return;
+        }
+        for request in std::mem::take(&mut self.queue) {
+            match outcome_of(&request) {
+                Some(outcome) => self.finish(request, outcome),
+                None => self.queue.push_back(request),
+            }
+        }
+        self.wake_task();
+    }
+
+    fn update_all(&mut self, change: impl Fn(&mut Attempt)) {
+        let ids: Vec<_> = self.running.keys().copied().collect();
+        ids.into_iter().for_each(|id| self.update(id, &change));
+    }
+
+    fn update(&mut self, id: TransactionId, change: impl FnOnce(&mut Attempt)) {
+        let Some(attempt) = self.running.get_mut(&id) else { return };
+        change(attempt);
+        self.outputs.append(&mut attempt.outputs);
+        if attempt.has_ended()
+            && let Some(attempt) = self.running.remove(&id)
+        {
+            self.should_schedule = true;
+            self.conclude(attempt);
+        }
+        self.wake_task();
+    }
+
+    fn conclude(&mut self, mut attempt: Attempt) {
+        let requests = std::mem::take(&mut attempt.requests);
+        match attempt.phase {
+            Phase::Failed(failure) => {
+                let Stats { conflicts, aborted, .. } = &mut self.stats;
+                *(if failure == Failure::Conflict { conflicts } else { aborted }) += 1;
+                let was_merged = requests.len() > 1;
+                for mut request in requests.into_iter().rev() {
+                    let lost = attempt.lost_shards.iter().find(|it| request.shards.contains(it));
+                    match (after_failure(&mut request, &failure, was_merged), lost) {
+                        (Some(outcome), _) => self.finish(request, outcome),
+                        // Its watched keys and its proxy were on that stream.
+                        (None, Some(&shard)) => {
+                            self.finish(request, Outcome::Unavailable { shard, has_reads: false });
+                        }
+                        (None, _) => self.queue.push_front(request),
+                    }
+                }
+            }
+            Phase::Committed => {
+                self.stats.committed += 1;
+                let (writes, plan) = (attempt.writes(), &mut attempt.plan);
+                let publisher = plan.home.filter(|_| plan.publishes).map(|at| plan.shards[at].id);
+                for request in requests {
+                    let Options { client, blocks_since, .. } = request.options;
+                    let outcome = match plan.replies(&request) {
+                        Some(reply) if blocks_since.is_some() && is_null(&reply) => {
+                            Outcome::Blocked(plan.rewritten.remove(&client))
+                        }
+                        replies => Outcome::Done { replies, writes: writes.clone(), publisher },
+                    };
+                    self.finish(request, outcome);
+                }
+            }
+            _ => requests.into_iter().for_each(|request| self.finish(request, Outcome::Unknown)),
+        }
+    }
+
+    fn finish(&mut self, request: Request, outcome: Outcome) {
+        let (client, is_blocked) = (request.options.client, matches!(outcome, Outcome::Blocked(_)));
+        let outcome = match outcome {
+            Outcome::Unavailable { .. } | Outcome::TooLarge if request.options.is_divisible => {
+                Outcome::Returned
+            }
+            outcome => outcome,
+        };
+        self.outputs.push_back(Output::Finished(Box::new(request), outcome));
+        if is_blocked {
+            self.waiters.park(client, &mut self.outputs);
+        } else {
+            self.waiters.remove(client, &mut self.outputs);
+        }
+    }
+
+    fn wake_task(&mut self) {
+        let has_work = self.should_schedule || !self.outputs.is_empty();
+        self.task.take_if(|_| has_work).into_iter().for_each(Waker::wake);
+    }
+}
+
+/// Returns the index of the group that a request joins, which may be a new one, or `None` if it must
+/// wait. Without a conflict it joins only a group with the same shards, so that it does not depend
+/// on any others.
+fn choose_group(groups: &[Group], request: &Request) -> Option<usize> {
+    let similar = groups.iter().position(|it| it.shards == request.shards && it.accepts(request));
+    let conflicts = |at: &usize| groups[*at].conflicts_with(request);
+    let mut others = (0..groups.len()).filter(|at| Some(*at) != similar).filter(conflicts);
+    let Some(at) = others.next() else { return similar.or(Some(groups.len())) };
+    let is_only = || others.chain(similar.filter(conflicts)).next().is_none();
+    (groups[at].accepts(request) && is_only()).then_some(at)
+}
+
+/// Returns the outcome of a request whose attempt has failed, or prepares it for another one.
+fn after_failure(request: &mut Request, failure: &Failure, was_merged: bool) -> Option<Outcome> {
+    let retry = &mut request.retry;
+    match failure {
+        _ if request.is_canceled => return Some(Outcome::Returned),
+        Failure::Canceled => {}
+        Failure::Conflict => (retry.waits, request.has_waited) = (true, true),
+        Failure::Expired => retry.is_exclusive = true,
+        Failure::Interrupted(shard) if request.shards.contains(shard) => {
+            return Some(Outcome::Unavailable { shard: *shard, has_reads: true });
+        }
+        _ if was_merged => retry.is_alone = true,
+        _ if request.options.is_divisible => return Some(Outcome::Returned),
+        Failure::TimedOut => (retry.is_alone, retry.timeouts) = (true, retry.timeouts + 1),
+        Failure::TooLarge if !retry.is_large => (retry.is_alone, retry.is_large) = (true, true),
+        Failure::TooLarge => return Some(Outcome::TooLarge),
+        Failure::Unavailable(shard) | Failure::Interrupted(shard) => {
+            return Some(Outcome::Unavailable { shard: *shard, has_reads: false });
+        }
+        Failure::WatchFailed => return Some(Outcome::WatchFailed),
+        Failure::Rejected(error) => return Some(Outcome::Rejected(request.error_reply(error))),
+    }
+    None
+}

@@ -1,0 +1,435 @@
+//! The commands that one client submits together: a command, a transaction, or a run of a pipeline.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quoris_engine::commands::{FAMILIES, blocking, streams};
+use quoris_engine::growth::MemoryGrowth;
+use quoris_engine::spec::{Group, KeyAccess};
+use quoris_engine::{Args, Command, CommandError, CommandTable};
+use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, parse_i64};
+use quoris_topology::{ShardId, Topology};
+use tokio::time::Instant;
+
+use super::method::{self, Inspection, Method};
+use crate::ClientId;
+use crate::locks::{LockId, LockSet, Mode, Target, lock_id};
+
+static COMMANDS: LazyLock<CommandTable> = LazyLock::new(|| CommandTable::new(FAMILIES));
+
+/// The state of the client that matters to its request.
+#[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub struct Options {
+    pub client: ClientId,
+    pub protocol: Protocol,
+    /// The version of the ACL users with which the commands were checked.
+    pub acl_version: u64,
+    /// The shards on which the client's proxies watch keys.
+    pub watched: Vec<ShardId>,
+    /// Its proxies track the keys for client-side caching.
+    pub is_tracked: bool,
+    pub no_touch: bool,
+    /// The client can send the units in smaller requests, or one shard at a time.
+    pub is_divisible: bool,
+    /// For a blocking command, when its timeout has started.
+    pub blocks_since: Option<Instant>,
+    /// The blocking command has found nothing before.
+    pub has_blocked: bool,
+}
+
+/// The options for the next attempt, which earlier failures have set.
+#[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub(super) struct Retry {
+    /// It locks one shard after another, and waits for each.
+    pub(super) waits: bool,
+    pub(super) is_exclusive: bool,
+    pub(super) is_alone: bool,
+    /// It needs more memory than a merged transaction may use.
+    pub(super) is_large: bool,
+    pub(super) timeouts: u32,
+}
+
+pub(super) struct Key {
+    pub(super) db: u16,
+    /// Its index among the arguments.
+    pub(super) index: usize,
+    pub(super) id: LockId,
+    pub(super) shard: ShardId,
+    pub(super) mode: Mode,
+    pub(super) may_change: bool,
+}
+
+pub(super) struct Call {
+    pub(super) command: &'static Command,
+    pub(super) db: u16,
+    pub(super) method: Method,
+    /// Its ranges in the request.
+    bytes: Range<usize>,
+    spans: Range<usize>,
+    keys: Range<usize>,
+}
+
+/// A call with its arguments and keys.
+#[derive(Clone, Copy)]
+pub(super) struct CallView<'a> {
+    pub(super) call: &'a Call,
+    pub(super) options: &'a Options,
+    pub(super) encoded: &'a [u8],
+    pub(super) args: Args<'a>,
+    pub(super) keys: &'a [Key],
+}
+
+/// A condition of `EXEC`: whether the key exists, or with a `value` whether it holds that.
+pub(super) struct Condition {
+    pub(super) key: Key,
+    pub(super) name: Bytes,
+    pub(super) value: Option<Bytes>,
+    pub(super) is_expected: bool,
+}
+
+/// Only requests of the same class share a transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Class {
+    Read,
+    Write,
+    /// Pops of one element.
+    Pop,
+    /// This very command, in this database.
+    Move(u16, Bytes),
+    #[default]
+    Alone,
+}
+
+/// Why a unit was not added to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// It does not name all its keys, or may not be part of a divisible request.
+    Unsupported,
+    /// A slot has no owner.
+    Unassigned,
+}
+
+/// A sequence of *units*: commands and transactions, each of which gets one reply.
+#[derive(Default)]
+pub struct Request {
+    pub options: Options,
+    /// Another transaction has delayed it.
+    pub has_waited: bool,
+    /// The size of the values that its last attempt has copied to the gateway.
+    pub copied_bytes: usize,
+    bytes: Bytes,
+    spans: Vec<Span>,
+    calls: Vec<Call>,
+    pub(super) keys: Vec<Key>,
+    /// For each unit that is a transaction, its number of calls.
+    pub(super) units: Vec<Option<usize>>,
+    pub(super) conditions: Vec<Condition>,
+    pub(super) colocation_version: u64,
+    /// The spans of the command that is being added.
+    parsed: Vec<Span>,
+    // The rest is set when it is submitted.
+    pub(super) shards: Vec<ShardId>,
+    pub(super) locks: LockSet,
+    pub(super) copied: BTreeSet<LockId>,
+    pub(super) class: Class,
+    pub(super) submitted_at: Option<Instant>,
+    pub(super) retry: Retry,
+    pub(super) is_canceled: bool,
+}
+
+impl Request {
+    /// The units will be ranges of `bytes`.
+    pub fn new(options: Options, bytes: Bytes) -> Self {
+        Request { options, bytes, ..Request::default() }
+    }
+
+    /// Adds a command, or `MULTI` up to its `EXEC`, that has passed the checks of dispatch.
+    ///
+    /// # Errors
+    /// Leaves the request unchanged.
+    pub fn add_unit(
+        &mut self,
+        range: Range<usize>,
+        db: u16,
+        topology: &Topology,
+    ) -> Result<(), Refusal> {
+        let (call_count, key_count) = (self.calls.len(), self.keys.len());
+        let (bytes, mut spans) =
+            (std::mem::take(&mut self.bytes), std::mem::take(&mut self.parsed));
+        let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
+        let (mut start, mut selected_db, mut result, mut unit) = (range.start, db, Ok(()), None);
+        while result.is_ok()
+            && let rest @ [_, ..] = &bytes[start..range.end]
+            && let Ok(Parsed::Command { consumed }) =
+                RequestParser::default().next(rest, &limits, &mut spans, &mut Vec::new())
+        {
+            let args = Args::new(rest, &spans);
+            match args.get(0) {
+                b"MULTI" => {}
+                b"SELECT" => selected_db = parse_i64(&args[1]).map_or(db, |it| it as u16),
+                name if name.eq_ignore_ascii_case(b"exec") => {
+                    unit = Some(self.calls.len() - call_count);
+                    result = self.add_conditions(&args, db, topology);
+                }
+                _ => {
+                    result = self.add_call(&args, start..start + consumed, selected_db, topology);
+                    self.spans.extend_from_slice(&spans);
+                }
+            }
+            start += consumed;
+        }
+        (self.bytes, self.parsed) = (bytes, spans);
+        self.colocation_version = topology.colocation().version;
+        if result.is_ok() {
+            self.units.push(unit);
+        } else {
+            self.calls.truncate(call_count);
+            self.keys.truncate(key_count);
+        }
+        result
+    }
+
+    fn add_call(
+        &mut self,
+        args: &Args<'_>,
+        bytes: Range<usize>,
+        db: u16,
+        topology: &Topology,
+    ) -> Result<(), Refusal> {
+        let (_, command) = COMMANDS.resolve_checked(args).map_err(|_| Refusal::Unsupported)?;
+        let (spec, first_key) = (&command.spec, self.keys.len());
+        let mode = Mode::exclusive_if(command.is_write());
+        let mut add = |db, index, may_change| {
+            let key = Key::new(db, args, index, topology);
+            key.map(|key| self.keys.push(Key { mode, may_change, ..key }))
+        };
+        let unassigned =
+            command.find_key(args, |index, access| add(db, index, access.writes()).is_err());
+        unassigned.map_or(Ok(()), |_| Err(Refusal::Unassigned))?;
+        if let Some(db) = command.target_database(args) {
+            add(db, if spec.name == "copy" { 2 } else { 1 }, true)?;
+        }
+        let method = match &self.keys[first_key..] {
+            [] if spec.name == "quoris.publish" => Method::Publish,
+            [] if spec.key_specs[0].is_none_or(|it| it.access == KeyAccess::NOT_KEY) => {
+                return Err(Refusal::Unsupported);
+            }
+            _ if command.has_unnamed_keys(args) => return Err(Refusal::Unsupported),
+            keys if keys.is_empty() || spec.group == Group::Scripting => Method::Copy,
+            [_] => Method::Whole,
+            keys => match method::declared(command, args, keys.len()) {
+                Some(split @ Method::Split(_)) => split,
+                _ if keys.iter().all(|key| key.shard == keys[0].shard) => Method::Whole,
+                method => method.unwrap_or(Method::Copy),
+            },
+        };
+        let (spans, keys) =
+            (self.spans.len()..self.spans.len() + args.len(), first_key..self.keys.len());
+        let call = Call { command, db, method, bytes, spans, keys };
+        if self.options.is_divisible && !call.is_mergeable() {
+            return Err(Refusal::Unsupported);
+        }
+        self.calls.push(call);
+        Ok(())
+    }
+
+    fn add_conditions(
+        &mut self,
+        args: &Args<'_>,
+        db: u16,
+        topology: &Topology,
+    ) -> Result<(), Refusal> {
+        let (mut index, copy) = (1, |index| Bytes::copy_from_slice(args.get(index)));
+        while index < args.len() {
+            if self.options.is_divisible {
+                return Err(Refusal::Unsupported);
+            }
+            let (keyword, key) = (args.keyword(index), Key::new(db, args, index + 1, topology)?);
+            let (name, value) =
+                (copy(index + 1), keyword.starts_with(b"if").then(|| copy(index + 2)));
+            index += 2 + usize::from(value.is_some());
+            let is_expected = matches!(&*keyword, b"ifeq" | b"xx");
+            self.conditions.push(Condition { key, name, value, is_expected });
+        }
+        Ok(())
+    }
+
+    pub fn unit_count(&self) -> usize {
+        self.units.len()
+    }
+
+    /// Whether one transaction takes fewer round trips than a request for each change of shard.
+    pub fn saves_round_trips(&self) -> bool {
+        let writes = |keys: &[Key]| keys.iter().any(|key| key.mode == Mode::Exclusive);
+        let runs = self.keys.chunk_by(|first, second| first.shard == second.shard);
+        let round_trips: usize = runs.take(8).map(|run| 1 + usize::from(writes(run))).sum();
+        round_trips > if self.writes() { 7 } else { 2 }
+    }
+
+    /// The shards of its keys, including the watched ones, in ascending order.
+    pub fn find_shards(&self) -> Vec<ShardId> {
+        let mut shards = self.options.watched.clone();
+        for key in self.all_keys() {
+            if !shards.contains(&key.shard) {
+                shards.push(key.shard);
+            }
+        }
+        shards.sort_unstable();
+        shards
+    }
+
+    /// The database and the arguments of each command.
+    pub fn commands(&self) -> impl Iterator<Item = (u16, Args<'_>)> {
+        self.calls().map(|view| (view.call.db, view.args))
+    }
+
+    /// The database and the name of each key.
+    pub fn key_names(&self) -> impl Iterator<Item = (u16, &[u8])> {
+        self.calls().flat_map(|it| it.keys.iter().map(move |key| (key.db, it.args.get(key.index))))
+    }
+
+    pub fn transaction_count(&self) -> usize {
+        self.units.iter().flatten().count()
+    }
+
+    /// Returns the reply for an error that has prevented the whole request.
+    pub fn error_reply(&self, error: &str) -> CommandError {
+        let prefix = self.units[0].map_or("", |_| "EXECABORT Transaction discarded because of: ");
+        CommandError::text([prefix, error].concat())
+    }
+
+    pub(super) fn calls(&self) -> impl Iterator<Item = CallView<'_>> {
+        self.calls.iter().map(|call| {
+            let encoded = &self.bytes[call.bytes.clone()];
+            let args = Args::new(encoded, &self.spans[call.spans.clone()]);
+            let keys = &self.keys[call.keys.clone()];
+            CallView { call, options: &self.options, encoded, args, keys }
+        })
+    }
+
+    fn all_keys(&self) -> impl Iterator<Item = &Key> {
+        self.keys.iter().chain(self.conditions.iter().map(|it| &it.key))
+    }
+
+    pub(super) fn key_locks(&self) -> impl Iterator<Item = (Target, Mode)> {
+        self.all_keys().map(|key| (Target::Key(key.id), key.mode))
+    }
+
+    pub(super) fn writes(&self) -> bool {
+        self.calls.iter().any(|call| call.command.is_write())
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        let ends = self.calls.first().zip(self.calls.last());
+        ends.map_or(0, |(first, last)| last.bytes.end - first.bytes.start)
+    }
+
+    /// The keys on which it blocks, if it is a blocking command.
+    pub(super) fn awaited_keys(&self) -> &[Key] {
+        match self.calls().next().filter(|_| self.options.blocks_since.is_some()) {
+            None => &[],
+            // A move waits only for its source.
+            Some(view) if view.call.command.spec.key_specs[1].is_some() => &view.keys[..1],
+            Some(view) => view.keys,
+        }
+    }
+
+    /// When its blocking command times out.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let CallView { call, args, .. } = self.calls().next()?;
+        let timeout_ms = if call.command.spec.group == Group::Stream {
+            streams::parse_stream_read(&args)?.block_ms.filter(|it| *it > 0)
+        } else {
+            let index = blocking::timeout_index(&call.command.spec, &args);
+            blocking::parse_timeout(args.get(index), 0).ok()?
+        };
+        self.options.blocks_since?.checked_add(Duration::from_millis(timeout_ms?))
+    }
+
+    /// Derives what depends on all units.
+    pub(super) fn complete(&mut self, shards: Vec<ShardId>, now: Instant) {
+        (self.shards, self.submitted_at) = (shards, Some(now));
+        self.locks = self.key_locks().collect();
+        let is_mergeable = self.calls.iter().all(Call::is_mergeable);
+        if !is_mergeable {
+            self.choose_copies();
+        }
+        let Options { is_tracked, no_touch, ref watched, .. } = self.options;
+        let is_alone =
+            is_tracked || no_touch || !(watched.is_empty() && self.conditions.is_empty());
+        self.class = match &self.calls[..] {
+            _ if is_alone => Class::Alone,
+            _ if is_mergeable && self.writes() => Class::Write,
+            _ if is_mergeable => Class::Read,
+            [Call { method: Method::Inspect(Inspection::Pop), command, .. }]
+                if !command.spec.name.ends_with("mpop") =>
+            {
+                Class::Pop
+            }
+            [Call { method: Method::Inspect(Inspection::MoveElement { .. }), db, bytes, .. }] => {
+                Class::Move(*db, self.bytes.slice(bytes.clone()))
+            }
+            _ => Class::Alone,
+        };
+    }
+
+    /// Every command on a copied key runs on the gateway, so its other keys are copied too unless
+    /// it can be split.
+    fn choose_copies(&mut self) {
+        let Request { calls, keys, copied, locks, .. } = self;
+        let ids = |call: &Call| keys[call.keys.clone()].iter().map(|key| key.id);
+        let mut written = BTreeSet::new();
+        for call in calls.iter_mut() {
+            let must_copy = match call.method {
+                // An inspection sees the keys as they were before the transaction.
+                Method::Inspect(_) => ids(call).any(|id| written.contains(&id)),
+                // Every replica would have to run it.
+                _ if call.command.spec.is_superlinear && !call.command.is_write() => {
+                    ids(call).any(|id| locks.has(id, Mode::Exclusive))
+                }
+                _ => false,
+            };
+            if must_copy || call.method == Method::Copy {
+                call.method = Method::Copy;
+                copied.extend(ids(call));
+            }
+            written.extend(ids(call).filter(|_| call.command.is_write()));
+        }
+        // A long chain of such commands is not followed one pass at a time.
+        for pass in 0.. {
+            let count = copied.len();
+            for call in calls.iter_mut().filter(|it| !matches!(it.method, Method::Split(_))) {
+                if pass > 8 && call.keys.len() > 1 || ids(call).any(|id| copied.contains(&id)) {
+                    call.method = Method::Copy;
+                    copied.extend(ids(call));
+                }
+            }
+            if copied.len() == count {
+                return;
+            }
+        }
+    }
+}
+
+impl Key {
+    #[inline]
+    fn new(db: u16, args: &Args<'_>, index: usize, topology: &Topology) -> Result<Self, Refusal> {
+        let slot = topology.colocation().slot_of(db, args.get(index));
+        let shard = topology.shard_of(slot).ok_or(Refusal::Unassigned)?.id;
+        let id = lock_id(slot, args.get(index));
+        Ok(Key { db, index, id, shard, mode: Mode::Shared, may_change: false })
+    }
+}
+
+impl Call {
+    fn is_mergeable(&self) -> bool {
+        let spec = &self.command.spec;
+        matches!(self.method, Method::Whole | Method::Split(_) | Method::Publish)
+            && !(spec.is_superlinear || matches!(spec.growth, MemoryGrowth::Unbounded))
+    }
+}

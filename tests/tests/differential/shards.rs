@@ -1,0 +1,87 @@
+//! Commands, transactions and pipelines on three shards, without hash tags or colocation rules. They
+//! must have the replies of Redis, and the same notifications for each key.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use quoris_engine::Rng;
+use quoris_resp::{Reply, encode_command};
+use quoris_tests::client::{RespConnection, text};
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::oracle::Redis;
+use quoris_tests::{seeds, wait};
+
+use super::grammar::{Grammar, Request};
+
+const STEPS: usize = 300;
+
+struct Server {
+    client: RespConnection,
+    subscriber: RespConnection,
+}
+
+impl Server {
+    fn connect(address: SocketAddr, protocol: &str) -> Server {
+        let connect = || RespConnection::connect(address).expect("failed to connect");
+        let (mut client, mut subscriber) = (connect(), connect());
+        client.call(&["FLUSHALL"]).and(client.call(&["HELLO", protocol])).expect("it replies");
+        subscriber.call(&["PSUBSCRIBE", "__keyspace@*"]).expect("it replies");
+        Server { client, subscriber }
+    }
+
+    /// Returns the replies to a pipeline, and the events of each key.
+    fn run(&mut self, requests: &[Request]) -> (Vec<Reply>, BTreeMap<String, Vec<String>>) {
+        let mut bytes = Vec::new();
+        requests.iter().for_each(|it| encode_command(&mut bytes, it.iter().map(Vec::as_slice)));
+        self.client.send(&bytes).expect("the connection is open");
+        let replies = requests.iter().map(|_| self.client.reply().expect("it replies")).collect();
+        // These keys are on different shards, and their events follow all others.
+        self.client.call(&["MSET", "{a}end", "", "{b}end", "", "{c}end", ""]).expect("it replies");
+        let (mut events, mut ends) = (BTreeMap::<_, Vec<_>>::new(), 0);
+        while ends < 3 {
+            let message = self.subscriber.reply().expect("an event arrives");
+            let [channel, event] =
+                [2, 3].map(|at| text(&message.as_slice().expect("an array")[at]));
+            ends += usize::from(channel.ends_with("}end") && event == "set");
+            events.entry(channel).or_default().push(event);
+        }
+        (replies, events)
+    }
+}
+
+fn random_step(grammar: &Grammar, rng: &mut Rng) -> Vec<Request> {
+    let kind = rng.next_u64() % 4;
+    let (rule, count) =
+        [("several", 1), ("command", 5), ("command", 5), ("single", 14)][kind as usize];
+    let mut requests: Vec<_> = (0..count).map(|_| grammar.request(rule, rng)).collect();
+    if kind == 1 {
+        requests.insert(0, vec![b"MULTI".to_vec()]);
+        requests.push(vec![b"EXEC".to_vec()]);
+    }
+    requests
+}
+
+#[test]
+fn keys_on_three_shards_behave_as_on_one_redis_server() {
+    let events = ["--notify-keyspace-events", "KAn"];
+    let arguments =
+        [&["--appendfsync", "no", "--cluster-node-timeout", "5000"][..], &events].concat();
+    let cluster = Cluster::bootstrap(3, [(); 3].map(|()| Node::start_gateway(&arguments)).into());
+    let (redis, gateway) = (Redis::start_newest(&events), cluster.nodes[0].standalone_address());
+    wait::until("the gateway is ready", || {
+        quoris_tests::client::query(gateway, "DBSIZE").ok()?.as_integer()
+    });
+    let grammar = Grammar::parse(&[include_str!("shards.grammar")]);
+    for seed in seeds::range(1, super::FORWARDED_SEEDS) {
+        let (mut rng, protocol) = (Rng::new(seed), if seed % 2 == 0 { "2" } else { "3" });
+        let [mut quoris, mut reference] =
+            [gateway, redis.address()].map(|it| Server::connect(it, protocol));
+        for _ in 0..STEPS {
+            let step = random_step(&grammar, &mut rng);
+            let lines: Vec<_> =
+                step.iter().map(|it| it.join(&b' ').escape_ascii().to_string()).collect();
+            assert_eq!(quoris.run(&step), reference.run(&step), "seed {seed}: {lines:#?}");
+        }
+    }
+}

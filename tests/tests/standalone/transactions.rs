@@ -1,0 +1,268 @@
+//! Transactions across shards. The differential tests compare their replies with those of Redis.
+//!
+//! With three shards, the keys `b`, `c` and `a` are on the first, the second and the third.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use quoris_tests::client::{info, query_text};
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::subprocess::cli;
+use quoris_tests::wait;
+use tempfile::TempDir;
+
+use super::outages::StopGuard;
+use super::shards::{connect, fill, migrate, start};
+use super::{Client, wait_for_gateways};
+use crate::cluster::backup::format_time;
+
+fn field(cluster: &Cluster, node: usize, name: &str) -> u64 {
+    info(cluster.nodes[node].address(), name).expect("the field exists")
+}
+
+fn wait_for_field(cluster: &Cluster, node: usize, name: &str, value: u64) {
+    wait::until(&format!("{name} is {value}"), || {
+        (field(cluster, node, name) == value).then_some(())
+    });
+}
+
+#[test]
+fn watches_and_conditions_span_shards() {
+    let cluster = start(3, 1, &[]);
+    let [client, other] = &mut [0, 1].map(|node| connect(&cluster, node));
+    for (watch, write, transaction, reply) in [
+        ("WATCH a b", "SET c 1", "INCR c; INCR a; EXEC", "[2 1]"),
+        ("WATCH a; WATCH b", "SET a 5", "INCR c; EXEC", "nil"),
+        ("WATCH a", "MSET a 5 b 5", "INCR a; EXEC", "nil"),
+        // The earlier watches are forgotten.
+        ("WATCH c; WATCH {a}x", "SET a 6", "GET a; EXEC", "[6]"),
+        ("WATCH a c; UNWATCH; WATCH b", "SET c 2", "INCR c; EXEC", "[3]"),
+        ("WATCH a b", "PING", "EXEC", "[]"),
+        ("PING", "PING", "INCR c; EXEC IFEQ a 6 XX b NX x IFNE b 1", "[4]"),
+        ("PING", "PING", "INCR c; EXEC IFEQ a 6 NX b", "nil"),
+    ] {
+        client.call(watch);
+        other.call(write);
+        let replies = client.call(&format!("MULTI; {transaction}"));
+        assert!(replies.ends_with(&format!("; {reply}")), "{watch}; {transaction}: {replies}");
+    }
+}
+
+#[test]
+fn a_pipeline_takes_a_few_entries_per_shard() {
+    let cluster = start(3, 1, &[]);
+    let entries = || (0..3).map(|node| field(&cluster, node, "quoris_applied_index")).sum::<u64>();
+    let before = entries();
+    fill(&mut connect(&cluster, 0), 1000);
+    // The pipeline can arrive in several reads.
+    assert!(entries() - before < 100, "{} entries", entries() - before);
+}
+
+#[test]
+fn a_full_shard_refuses_a_whole_command_but_not_a_whole_pipeline() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    client.call("MSET a 1 b 1 c 1");
+    query_text(cluster.nodes[cluster.leader_of("a")].address(), "CONFIG SET maxmemory 1");
+    for command in
+        ["MSET a 2 b 2", "MSET b 2 a 2", "RENAME b {a}new", "MULTI; INCR b; INCR a; EXEC"]
+    {
+        assert!(client.call(command).contains("OOM command not allowed"), "{command}");
+    }
+    let replies = client.call(&["INCR a; INCR b; INCR c"; 8].join("; "));
+    assert_eq!(replies.matches("OOM").count(), 8);
+    assert_eq!(client.call("MGET a b c; DEL a b"), "[1 9 9]; 2");
+}
+
+#[test]
+fn blocked_clients_are_served_in_order_from_any_shard() {
+    let cluster = start(3, 1, &[]);
+    let (mut clients, producer) =
+        ([0; 4].map(|node| connect(&cluster, node)), &mut connect(&cluster, 1));
+    producer.call("XADD {a}s 1-1 f old");
+    let commands = [
+        "BLPOP a b 0",
+        "BLPOP c b 0",
+        "BLMOVE b {a}to LEFT LEFT 0",
+        "XREAD BLOCK 0 STREAMS {a}s {b}s $ $",
+    ];
+    for (count, (client, command)) in (1..).zip(clients.iter_mut().zip(commands)) {
+        client.send(command);
+        let is_blocked = |line: &&str| line.contains("flags=b");
+        let blocked =
+            || connect(&cluster, 0).call("CLIENT LIST").lines().filter(is_blocked).count();
+        wait::until("the client is blocked", || (blocked() == count).then_some(()));
+    }
+    producer.call("RPUSH b 1 2 3");
+    assert_eq!([0, 1, 2].map(|at| clients[at].read(1)), ["[b 1]", "[b 2]", "3"]);
+    migrate(&cluster, "15000 16000", cluster.leader_of("c"));
+    producer.call("XADD {a}s 1-2 f new");
+    assert_eq!(clients[3].read(1), "[[{a}s [[1-2 [f new]]]]]");
+    assert_eq!(clients[0].call("BLPOP a b 0.01; LRANGE {a}to 0 -1"), "nil; [3]");
+}
+
+#[test]
+fn tracked_keys_are_invalidated_from_all_shards() {
+    let cluster = start(3, 1, &[]);
+    let [client, writer] = &mut [0, 1].map(|node| connect(&cluster, node));
+    client.call("HELLO 3; CLIENT TRACKING ON; MGET a b c");
+    for key in ["a", "b", "c"] {
+        writer.call(&format!("MSET {key} 1 {{a}}x 1 {{b}}x 1"));
+        assert_eq!(client.read(1), format!("[invalidate [{key}]]"));
+    }
+}
+
+#[test]
+fn large_values_are_copied_up_to_a_limit() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    assert_eq!(client.call("SETRANGE x:{a} 3000000 x; RENAME x:{a} x:{b}"), "3000001; OK");
+    let replies = client.call("SETRANGE x:{b} 70000000 x; RENAME x:{b} x:{a}; EXISTS x:{b} x:{a}");
+    assert!(replies.ends_with("cluster-cli colocate --prefix x:; 1"), "{replies}");
+    let report = cli(&["doctor", &cluster.nodes[0].address().to_string()]).stdout;
+    assert!(report.contains("1 request across shards copied more than 1 MiB"), "{report}");
+}
+
+/// Starts a script on the gateway of shard `c` that holds its grants for `a` and `b` until that
+/// gateway has a subscriber of `go`. Its home is the shard of `a`.
+fn start_waiting_script() -> (Cluster, Client) {
+    let cluster = start(3, 1, &["--script-time-limit", "0", "--busy-reply-threshold", "1"]);
+    let gateway = cluster.leader_of("c");
+    let mut client = connect(&cluster, gateway);
+    client.send(
+        "EVAL \"redis.call('MSET', KEYS[1], 1, KEYS[2], 1) \
+         while redis.call('PUBSUB', 'NUMSUB', 'go')[2] == 0 do end\" 2 a b",
+    );
+    let is_busy = || query_text(cluster.nodes[gateway].address(), "GET c").starts_with("BUSY");
+    wait::until("the script runs", || is_busy().then_some(()));
+    (cluster, client)
+}
+
+#[test]
+fn a_killed_script_writes_nothing() {
+    let (cluster, mut client) = start_waiting_script();
+    assert_eq!(connect(&cluster, 1).call("SCRIPT KILL"), "OK");
+    assert!(client.read(1).contains("killed"));
+    assert_eq!(client.call("MGET a b"), "[nil nil]");
+}
+
+#[test]
+fn a_frozen_gateway_loses_its_grants() {
+    let (cluster, _client) = start_waiting_script();
+    cluster.nodes[1].signal("-STOP");
+    assert_eq!(connect(&cluster, 0).call("INCR a; INCR b"), "1; 1");
+}
+
+#[test]
+fn a_prepared_part_waits_for_its_home_and_survives_a_restart() {
+    let (mut cluster, _client) = start_waiting_script();
+    let [writer, gateway, home] = [0, 1, 2];
+    cluster.nodes[home].signal("-STOP");
+    let mut subscriber = connect(&cluster, gateway);
+    subscriber.send("SUBSCRIBE go");
+    wait_for_field(&cluster, writer, "quoris_transactions_prepared_parts", 1);
+    cluster.nodes[gateway].kill();
+    cluster.nodes[home].kill();
+    assert_eq!(query_text(cluster.nodes[writer].address(), "SAVE"), "OK");
+    cluster.nodes[writer].kill();
+    cluster.nodes[writer].restart();
+    wait_for_field(&cluster, writer, "quoris_transactions_stuck_parts", 1);
+    let address = cluster.nodes[writer].address();
+    assert_eq!(query_text(address, "INCR {b}other"), "1");
+    assert!(query_text(address, "GET b").starts_with("CLUSTERDOWN"));
+    let report = cli(&["doctor", &address.to_string()]).stdout;
+    assert!(report.contains("has 1 key locked until shard"), "{report}");
+    cluster.nodes[home].restart();
+    connect(&cluster, writer).wait_for("MGET a b", "[nil nil]");
+}
+
+const ACCOUNTS: u64 = 24;
+
+fn balances(client: &mut Client) -> Vec<i64> {
+    let keys: Vec<_> = (0..ACCOUNTS).map(|it| format!("account:{it}")).collect();
+    let reply = client.call(&format!("MGET {}", keys.join(" ")));
+    let parse = |word: &str| if word == "nil" { 0 } else { word.parse().expect(&reply) };
+    reply.trim_matches(['[', ']']).split(' ').map(parse).collect()
+}
+
+/// Moves money until `stop` is set, and checks the total and that each transfer runs once.
+fn transfer(address: SocketAddr, teller: u64, count: &AtomicU64, stop: &AtomicBool) {
+    let (client, _guard) = (&mut Client::connect(address), StopGuard(stop));
+    for number in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        let (from, to) = ((number * 7 + teller) % ACCOUNTS, (number / 3 + 5 * teller) % ACCOUNTS);
+        let replies = client.call(&format!(
+            "MULTI; DECRBY account:{from} {number}; INCRBY account:{to} {number}; INCR teller:{teller}; EXEC"
+        ));
+        assert!(replies.ends_with(&format!(" {number}]")), "{replies}");
+        assert_eq!(balances(client).iter().sum::<i64>(), 0);
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// `FAILOVER_ROUNDS=100` sets the number of kills, and `FILL_KEYS=1000000` that of other keys.
+#[test]
+fn transfers_keep_their_total_through_kills_migrations_and_restores() {
+    let setting =
+        |name, default| std::env::var(name).map_or(default, |it| it.parse().expect("a number"));
+    let (rounds, dir) =
+        (setting("FAILOVER_ROUNDS", 2), TempDir::new().expect("failed to create it"));
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let arguments = [
+        "--standalone-timeout",
+        "100000",
+        "--archive-dir",
+        &path("archive"),
+        "--archive-timeout",
+        "1",
+    ];
+    let mut cluster =
+        Cluster::bootstrap(2, (0..6).map(|_| Node::start_gateway(&arguments)).collect());
+    wait_for_gateways(&cluster);
+    fill(&mut connect(&cluster, 0), setting("FILL_KEYS", 1000));
+    let (gateway, seed) =
+        (cluster.nodes[0].standalone_address(), cluster.nodes[0].address().to_string());
+    let (count, stop, mut restores) = (&AtomicU64::new(0), &AtomicBool::new(false), Vec::new());
+    std::thread::scope(|scope| {
+        let _guard = StopGuard(stop);
+        (0..3).for_each(|teller| drop(scope.spawn(move || transfer(gateway, teller, count, stop))));
+        let wait_for_transfers = || {
+            let target = count.load(Ordering::Relaxed) + 20;
+            wait::until("transfers complete", || {
+                assert!(!stop.load(Ordering::Relaxed), "a teller has failed");
+                (count.load(Ordering::Relaxed) >= target).then_some(())
+            });
+        };
+        for round in 0..rounds {
+            let key = ["a", "b"][round % 2];
+            let victim =
+                cluster.members_of(key).into_iter().find(|node| *node != 0).expect("three nodes");
+            cluster.nodes[victim].kill();
+            wait_for_transfers();
+            cluster.nodes[victim].restart();
+            cluster.wait_until_healthy();
+            if round % 25 == 0 {
+                let backup = path(&format!("backup-{round}"));
+                cli(&["backup", &backup, &seed]).success();
+                migrate(&cluster, "4000 8000", cluster.leader_of(key));
+                wait_for_transfers();
+                let time_us: i64 =
+                    info(cluster.nodes[0].address(), "server_time_usec").expect("it replies");
+                restores.push((backup, format_time(time_us / 1000)));
+            }
+            wait_for_transfers();
+        }
+    });
+    for (backup, until) in restores {
+        for options in [&[][..], &["--until", &until, "--archive", &path("archive")]] {
+            let target = start(1, 1, &[]);
+            cli(&[&["restore", &backup, &target.nodes[0].address().to_string()], options].concat())
+                .success();
+            let balances = balances(&mut connect(&target, 0));
+            assert!(
+                balances.iter().sum::<i64>() == 0 && balances.iter().any(|it| *it != 0),
+                "{balances:?}"
+            );
+        }
+    }
+}
