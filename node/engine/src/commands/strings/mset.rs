@@ -4,8 +4,9 @@ use core::ops::Range;
 
 use quoris_resp::Writer;
 
-use super::set::{Options, store_string};
+use super::set::Options;
 use crate::command::context::{Expiry, WriteCx};
+use crate::command::effects::EventClass;
 use crate::command::options;
 use crate::command::spec::{
     FindKeys, Flags, Group, KeyAccess, KeySpec, Spec, block, integer, key, one_of, string, token,
@@ -121,6 +122,11 @@ fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 fn store_all(cx: &mut WriteCx<'_>, args: &Args<'_>, pair_args: Range<usize>, expiry: Expiry) {
     for index in pair_args.step_by(2) {
         let key = cx.key(args, index);
-        store_string(cx, &key, args.get(index + 1), expiry);
+        cx.put_string(&key, args.get(index + 1), expiry);
+        // Redis publishes these events in the opposite order to those of `SET`.
+        if matches!(expiry, Expiry::At(_)) {
+            cx.notify(EventClass::Generic, "expire", &key);
+        }
+        cx.record_change(&key, EventClass::String, "set");
     }
 }
