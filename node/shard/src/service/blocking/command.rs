@@ -1,7 +1,7 @@
 //! The command of a blocked client.
 
 use quoris_engine::blocking_reads;
-use quoris_engine::commands::blocking;
+use quoris_engine::commands::{blocking, streams};
 use quoris_engine::spec::Group;
 use quoris_engine::{Args, Engine, Run};
 use quoris_resp::{Span, encode_command};
@@ -39,6 +39,12 @@ impl BlockedCommand {
     pub(crate) fn memory_usage(&self) -> usize {
         let command_bytes = self.bytes.capacity() + self.original.capacity();
         command_bytes + self.bytes.len() + self.key_indexes.len() * QUEUE_ENTRY_BYTES
+    }
+
+    /// The `CLAIM` option of `XREADGROUP`.
+    pub(crate) fn claim_idle_ms(&self) -> Option<i64> {
+        self.consumer_group.as_ref()?;
+        streams::parse_stream_read(&self.args())?.claim_idle_ms
     }
 
     /// Records a command that just found nothing. Its timeout starts at `now`.

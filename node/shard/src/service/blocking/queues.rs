@@ -61,6 +61,8 @@ pub(crate) struct BlockedClients<C> {
     /// The keys for which such a reply is waiting.
     pub(super) postponed_keys: RefCell<Vec<(u16, Vec<u8>)>>,
     pub(super) reply_postponed: Notify,
+    /// A client has blocked with `CLAIM`.
+    pub(super) claim_awaited: Notify,
 }
 
 impl<C> Default for BlockedClients<C> {
@@ -76,6 +78,7 @@ impl<C> Default for BlockedClients<C> {
             room_deadline: Cell::default(),
             postponed_keys: RefCell::default(),
             reply_postponed: Notify::new(),
+            claim_awaited: Notify::new(),
         }
     }
 }
@@ -138,7 +141,10 @@ impl<C: Client> BlockedClients<C> {
     }
 
     /// Returns the database and name of every key that has a matching waiter.
-    fn keys_with(&self, is_match: impl Fn(&BlockedCommand) -> bool) -> Vec<(u16, Vec<u8>)> {
+    pub(super) fn keys_with(
+        &self,
+        is_match: impl Fn(&BlockedCommand) -> bool,
+    ) -> Vec<(u16, Vec<u8>)> {
         let by_key = self.by_key.borrow();
         let keys = by_key.iter().flat_map(|(key, queue)| {
             databases(queue, &is_match).into_iter().map(|db| (db, key.to_vec()))
@@ -205,6 +211,9 @@ impl<C: Client> BlockedClients<C> {
             if self.next_deadline() == Some(deadline) {
                 self.deadline_changed.notify_one();
             }
+        }
+        if waiter.command.claim_idle_ms().is_some() {
+            self.claim_awaited.notify_one();
         }
         self.by_client.borrow_mut().insert(client.id(), waiter);
     }

@@ -20,7 +20,9 @@ use std::time::Duration;
 
 use quoris_engine::blocking_reads;
 use quoris_resp::Writer;
-use quoris_shard_api::{Call, Client as _, Frontend, ItemKind, ReplySink as _, is_null_reply};
+use quoris_shard_api::{
+    Call, Client as _, Frontend, ItemKind, ReplySink as _, ShardEvent, is_null_reply,
+};
 use tokio::time::{Instant, sleep};
 
 use super::command::BlockedCommand;
@@ -34,6 +36,8 @@ const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 const ROOM_TIMEOUT: Duration = Duration::from_secs(3);
 /// … at this rate, so that those are the clients that do not read.
 const OVERDUE_BYTES_PER_SECOND: f64 = 40e6;
+
+const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 type Waiters<C> = Vec<Rc<Waiter<C>>>;
 
@@ -143,6 +147,47 @@ impl<F: Frontend> Service<F> {
             }
             self.blocked.ready_keys.borrow_mut().extend(self.blocked.postponed_keys.take());
             self.serve_ready_keys();
+        }
+    }
+
+    /// Serves the consumers that wait with `CLAIM`, once an entry has been idle for long enough. Runs
+    /// until dropped.
+    pub(crate) async fn serve_idle_entries(self: Rc<Self>) {
+        loop {
+            sleep(CLAIM_CHECK_INTERVAL).await;
+            let mut keys = self.blocked.keys_with(|command| command.claim_idle_ms().is_some());
+            keys.sort_unstable();
+            if keys.is_empty() {
+                self.blocked.claim_awaited.notified().await;
+            } else {
+                self.engine.committed().await;
+                // A paused script borrows the engine.
+                if !self.scripts.is_running() {
+                    keys.iter().for_each(|(db, key)| self.enqueue_claims(*db, key));
+                }
+            }
+        }
+    }
+
+    /// Adds an attempt for the first consumer of each group that may find an idle entry.
+    fn enqueue_claims(&self, db: u16, key: &[u8]) {
+        for (group, members) in self.consumers(db, key) {
+            let is_due = |idle_ms| {
+                let latest_ms = (self.clock.now_ms() as i64).saturating_sub(idle_ms);
+                blocking_reads::may_have_idle_entry(
+                    &self.engine.borrow(),
+                    db,
+                    key,
+                    &group,
+                    latest_ms,
+                )
+            };
+            if let Some(waiter) =
+                members.iter().find(|it| it.command.claim_idle_ms().is_some_and(is_due))
+            {
+                self.enqueue_attempt(waiter);
+                self.frontend().on_event(ShardEvent::FlushNeeded);
+            }
         }
     }
 
