@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::channel::Message as _;
 use crate::gateway::{
-    Client, Effect, Environment, Event, Forwarder, Route, Split, Target, UnitKind,
+    Client, Effect, Environment, Event, Forwarder, Route, ShardMerge, Split, Target, UnitKind,
 };
 use crate::{Link, Reassembly, StreamError, leader};
 
@@ -52,7 +52,10 @@ impl Environment for Node {
 
     fn route(&self, _: &Forwarder, command: &[u8], db: u16, _: &[ShardId]) -> Route {
         let target = Target { shard: self.shard_of(command, db).unwrap(), needs_ownership: false };
-        let split = Split::by_key(&words(command)[0], &Args::new(command, &parse_spans(command)));
+        let split = match &*words(command)[0] {
+            "flushdb" => Some(Split::by_slot(ShardMerge::AllSucceeded, None, 0)),
+            name => Split::by_key(name, &Args::new(command, &parse_spans(command))),
+        };
         split.map_or(Route::Shard(target), |split| Route::Split(Box::new(split)))
     }
 
@@ -211,7 +214,7 @@ impl Cluster {
                     continue;
                 }
                 "publish" => UnitKind::Local,
-                "set" | "del" => UnitKind::Write,
+                "set" | "flushdb" => UnitKind::Write,
                 "blpop" => UnitKind::Blocking { writes: true },
                 _ => UnitKind::Read,
             };
@@ -454,15 +457,15 @@ fn parts_travel_together_and_are_settled_separately() {
 #[test]
 fn split_write_times_out_only_after_its_other_parts_have_ended() {
     let mut cluster = Cluster::new(3);
-    cluster.send(1, "del a b");
+    cluster.send(1, "flushdb sync");
     cluster.crash(0);
-    cluster.send(2, "del a b");
+    cluster.send(2, "flushdb sync");
     cluster.time_out();
     assert_eq!([1, 2].map(|id| cluster.output(id)), ["", "NotExecuted"]);
     cluster.round_trips(1);
     cluster.time_out();
     assert_eq!(cluster.output(1), "OutcomeUnknown");
-    assert_eq!(cluster.leaders[2].log, ["del a"]);
+    assert_eq!(cluster.leaders[2].log, ["flushdb sync"]);
 }
 
 #[test]

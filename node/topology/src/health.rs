@@ -51,9 +51,9 @@ pub struct NodeHealth {
     /// The requests of its standalone clients that cannot run across shards, unless a rule now covers
     /// them. With several shards they have failed.
     pub cross_slot: Vec<CrossSlotCount>,
-    /// Those that have run across shards, and have waited for the locks of another one.
+    /// The requests across shards that have waited for the locks of another one.
     pub contended: Vec<CrossSlotCount>,
-    /// Those that have copied more than 1 MiB to the gateway.
+    /// The requests that have copied more than 1 MiB to the gateway.
     pub large_copies: Vec<CrossSlotCount>,
     pub stuck_locks: Vec<StuckLock>,
     /// The values of the directives that the nodes of a cluster normally share.

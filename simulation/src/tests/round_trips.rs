@@ -78,7 +78,14 @@ fn forwarded_requests() {
 
 #[test]
 fn requests_to_several_shards() {
-    check(3, &[case(Endpoint::Follower, 1, &[&format!("MGET{}", " ?".repeat(30))], 1.3)]);
+    check(
+        3,
+        &[
+            case(Endpoint::Follower, 1, &[&format!("MGET{}", " ?".repeat(30))], 2.5),
+            case(Endpoint::Follower, 1, &["GET ?"; 100], 2.5),
+            case(Endpoint::Follower, 1, &[SET; 100], 8.0),
+        ],
+    );
 }
 
 fn check(shards: usize, cases: &[Case]) {

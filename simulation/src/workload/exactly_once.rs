@@ -64,7 +64,7 @@ pub(crate) fn group_prefix(node: usize) -> String {
 
 /// The database of a node's clients, unless they use database 0.
 pub(crate) fn group_database(node: usize) -> Option<u16> {
-    (node % 2 == 1).then_some(8 + node as u16)
+    (node % 2 == 1).then_some(9 + node as u16 / 2)
 }
 
 fn channel(context: &Context) -> String {

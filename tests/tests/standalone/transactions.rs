@@ -208,6 +208,7 @@ fn transfers_keep_their_total_through_kills_migrations_and_restores() {
     let (rounds, dir) =
         (setting("FAILOVER_ROUNDS", 2), TempDir::new().expect("failed to create it"));
     let path = |name: &str| dir.path().join(name).display().to_string();
+    std::fs::create_dir(path("archive")).expect("failed to create the archive");
     let arguments = [
         "--standalone-timeout",
         "100000",
@@ -265,4 +266,15 @@ fn transfers_keep_their_total_through_kills_migrations_and_restores() {
             );
         }
     }
+}
+
+#[test]
+fn a_copied_stream_keeps_its_deliveries_for_a_blocked_claim() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    client.call("XADD a 1 f v; XADD c 1 f v; XGROUP CREATE a g 0; XGROUP CREATE c g 0");
+    client.call("MULTI; XACK a g 1; XREADGROUP GROUP g first STREAMS a c > >; EXEC");
+    assert_eq!(client.call("XPENDING c g"), "[1 1-0 1-0 [[first 1]]]");
+    client.call("XREADGROUP GROUP g second BLOCK 0 CLAIM 300 STREAMS c >");
+    assert_eq!(client.call("XPENDING c g"), "[1 1-0 1-0 [[second 1]]]");
 }

@@ -72,7 +72,7 @@ pub struct Gateway {
     pub cross_slot: CrossSlotStats,
     /// The requests across shards that have waited for another one.
     pub contended: CrossSlotStats,
-    /// Those that have copied large values.
+    /// The requests that have copied large values.
     pub large_copies: CrossSlotStats,
     /// On the leader, the streams of gateways by session.
     pub(crate) inbound_streams: RefCell<BTreeMap<u64, Rc<RefCell<leader::Stream>>>>,

@@ -204,15 +204,24 @@ impl Request {
         let (_, command) = COMMANDS.resolve_checked(args).map_err(|_| Refusal::Unsupported)?;
         let (spec, first_key) = (&command.spec, self.keys.len());
         let mode = Mode::exclusive_if(command.is_write());
+        // `XREADGROUP` declares that it only reads its keys.
+        let reads_group = spec.name == "xreadgroup";
         let mut add = |db, index, may_change| {
             let key = Key::new(db, args, index, topology);
             key.map(|key| self.keys.push(Key { mode, may_change, ..key }))
         };
-        let unassigned =
-            command.find_key(args, |index, access| add(db, index, access.writes()).is_err());
+        let unassigned = command.find_key(args, |index, access| {
+            add(db, index, access.writes() || reads_group).is_err()
+        });
         unassigned.map_or(Ok(()), |_| Err(Refusal::Unassigned))?;
         if let Some(db) = command.target_database(args) {
             add(db, if spec.name == "copy" { 2 } else { 1 }, true)?;
+        }
+        // No shard reports when a pending entry has been idle for long enough.
+        let claims =
+            || streams::parse_stream_read(args).is_some_and(|it| it.claim_idle_ms.is_some());
+        if reads_group && self.options.blocks_since.is_some() && claims() {
+            return Err(Refusal::Unsupported);
         }
         let method = match &self.keys[first_key..] {
             [] if spec.name == "quoris.publish" => Method::Publish,
