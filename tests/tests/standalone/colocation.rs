@@ -318,7 +318,7 @@ fn scripts_cannot_act_on_one_shard_of_a_distributed_database() {
     assert_eq!(run(0, "'KEYS', 'job:*'", "1 job:1"), "[job:1]");
     assert_eq!([run(1, "'DBSIZE'", "0"), run(1, "'FLUSHDB'", "0")], ["1", "OK"]);
     // No rule would allow these.
-    for commands in ["SWAPDB 2 3", "MULTI; GET a; SELECT 2; GET b; EXEC"] {
+    for commands in ["SWAPDB 2 3", "MULTI; GET a; SELECT 2; DBSIZE; EXEC"] {
         assert!(client.call(commands).ends_with("hash to the same slot"), "{commands}");
     }
 

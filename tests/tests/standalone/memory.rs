@@ -202,11 +202,11 @@ fn replies_from_several_shards_wait_for_the_memory_of_their_gateway() {
     let [gateway, paused] = ["a", "c"].map(|tag| &cluster.nodes[cluster.leader_of(tag)]);
     assert_eq!(query_text(paused.address(), "CLIENT PAUSE 1000000 ALL"), "OK");
     let connect = || super::Client::connect(gateway.standalone_address());
+    let aborted = || info::<u64>(gateway.address(), "quoris_transactions_aborted");
+    let before = aborted();
     let mut waiting = [connect(), connect(), connect()];
     waiting.iter_mut().for_each(|client| client.send(&format!("MGET{}", keys.repeat(5))));
-    wait::until("a part has arrived", || {
-        info::<u64>(gateway.address(), "mem_clients_normal").filter(|bytes| *bytes > 3 * MB)
-    });
+    wait::until("an attempt has failed", || (aborted() > before).then_some(()));
     assert!(connect().call("MGET {a}0 {b}0").len() > 200_000);
 }
 

@@ -181,7 +181,8 @@ fn reordered_pipelines_need_one_request_per_shard() {
         client.call("CONFIG SET standalone-reorder-pipelines yes");
         requests() - before
     };
-    assert_eq!([run(1), run(11)], [30, 3]);
+    // The ordered pipeline is a transaction across shards.
+    assert_eq!([run(1), run(11)], [0, 3]);
     let commands = "INCR a; MULTI; INCR b; EXEC; GET a; MGET a b; INCR a; INCR b";
     assert_eq!(client.call(commands), "21; OK; QUEUED; [21]; 21; [21 21]; 22; 22");
 }

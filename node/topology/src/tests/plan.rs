@@ -151,6 +151,7 @@ fn plan_round_trips_through_json() {
     let plan = Plan::single_node(ClusterId::new([0xab; 20]), node(1), shard(2), address("h", 7000));
     let mut plan = plan.expect("the address is valid");
     plan.secret = Some(Secret("c0ffee".into()));
+    plan.cluster_version = quoris_types::version::FIRST;
     let (ab, n, s) = ("ab".repeat(20), node(1), shard(2));
     let json = format!(
         r#"{{"format":1,"cluster_id":"{ab}","secret":"c0ffee","is_encrypted":true,"nodes":[{{"id":"{n}","host":"h","port":7000,"bus_port":17000,"shard":"{s}"}}],"shards":[{{"id":"{s}","slots":[[0,16383]],"members":["{n}"]}}],"topology_voters":["{n}"]}}"#
