@@ -211,9 +211,13 @@ impl Plan {
     }
 
     fn add_fence(&mut self, fence: Fence, topology: &Topology, name: impl Fn(&Node) -> String) {
-        if topology.shards().len() > 1 && !self.risks.is_empty() {
-            self.risks.push("parts of transactions across shards among those writes: the other parts remain, so \
-                 a value that was being moved or renamed can be missing or duplicated".to_owned());
+        let loses_writes = !(self.forced_shards.is_empty() && self.lost_slots.is_empty());
+        if topology.shards().len() > 1 && loses_writes {
+            self.risks.push(
+                "parts of transactions across shards: the other parts remain, so \
+                 a value that was being moved or renamed can be missing or duplicated"
+                    .to_owned(),
+            );
         }
         let lost: Vec<String> =
             fence.lost.iter().filter_map(|id| topology.node(*id)).map(name).collect();
