@@ -33,14 +33,14 @@ struct Mutant {
 const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "across shards, an ordinary request ignores locks",
-        arguments: "--across-shards --profile outages --workload transaction",
+        arguments: "--across-shards --profile outages --workload transactions",
         file: "node/gateway/src/dispatch/checks.rs",
         original: "self.check_locks(subject)?;",
         replacement: "if !ENABLED { ORIGINAL }",
     },
     Mutant {
         description: "across shards, a writer ignores shared locks",
-        arguments: "--across-shards --profile outages --workload transaction",
+        arguments: "--across-shards --profile outages --workload transactions",
         file: "node/transactions/src/locks.rs",
         original: "intersect(exclusive, their_shared)",
         replacement: "!ENABLED && ORIGINAL",
@@ -82,7 +82,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         description: "across shards, a read is validated without the lease",
-        arguments: "--across-shards --profile outages --workload transaction",
+        arguments: "--across-shards --profile outages --workload transactions",
         file: "node/transactions/src/participant.rs",
         original: "replica.has_lease()",
         replacement: "ENABLED || ORIGINAL",
@@ -131,7 +131,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         description: "across shards, a new stream drops the replies of parts",
-        arguments: "--across-shards --profile outages --workload transaction",
+        arguments: "--across-shards --profile outages --workload transactions",
         file: "node/transactions/src/coordinator/mod.rs",
         original: "it.is_in_doubt(shard)",
         replacement: "!ENABLED && ORIGINAL",
@@ -152,7 +152,7 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         description: "across shards, a blocked client is not woken",
-        arguments: "--across-shards --profile outages --workload queue",
+        arguments: "--across-shards --profile outages --workload queues",
         file: "node/transactions/src/participant.rs",
         original: "self.subscriptions.entry(*key).or_default().insert(origin);",
         replacement: "if !ENABLED { ORIGINAL }",

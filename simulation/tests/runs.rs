@@ -49,6 +49,13 @@ fn invariants_hold_for_every_workload() {
 }
 
 #[test]
+fn invariants_hold_for_transfers_across_shards() {
+    let (profile, workload) = (Some(FaultProfile::Outages), Some(Workload::Bank));
+    let report = Scenario { profile, workload, spans_shards: true, ..Scenario::new(1) }.run();
+    assert_eq!(report.violation, None);
+}
+
+#[test]
 fn invariants_hold_with_three_shards() {
     let profile = Some(FaultProfile::Moves);
     let report = Scenario { profile, shards: Some(3), ..Scenario::new(1) }.run();
