@@ -4,6 +4,7 @@ mod lost_nodes;
 mod message_order;
 mod round_trips;
 mod subscribers;
+mod transactions;
 
 use std::time::Duration;
 
@@ -37,6 +38,15 @@ fn start_cluster(spec: ClusterSpec) -> Harness {
         bootstrap::create_cluster(&hosts, spec.nodes_per_shard - 1, Random::new(1)).await;
     });
     harness
+}
+
+fn set_bus_latency(harness: &Harness, latency: Duration) {
+    let machines = harness.nodes.machines();
+    for (index, from) in machines.iter().enumerate() {
+        for to in &machines[..index] {
+            harness.sim.set_link_latency(from.name.as_str(), to.name.as_str(), latency);
+        }
+    }
 }
 
 #[track_caller]

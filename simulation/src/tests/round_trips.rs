@@ -7,7 +7,7 @@ use std::time::Duration;
 use quoris_resp::encode_command;
 use tokio::time::{Instant, sleep};
 
-use super::{run_until, start_cluster};
+use super::{run_until, set_bus_latency, start_cluster};
 use crate::client::{connect, connect_to_gateway};
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
@@ -91,13 +91,7 @@ fn requests_to_several_shards() {
 fn check(shards: usize, cases: &[Case]) {
     let clock = &SystemClock::simulate();
     let harness = &mut start_cluster(ClusterSpec { shards, ..ClusterSpec::ONE_SHARD });
-    let machines = harness.nodes.machines();
-    for (index, from) in machines.iter().enumerate() {
-        for to in &machines[..index] {
-            let latency = Duration::from_millis(ROUND_TRIP_MS / 2);
-            harness.sim.set_link_latency(from.name.as_str(), to.name.as_str(), latency);
-        }
-    }
+    set_bus_latency(harness, Duration::from_millis(ROUND_TRIP_MS / 2));
     run_until(harness, clock, |it| it.admin_tasks_done() && it.nodes.leaders().len() == shards);
     let results = cases.iter().map(|case| (median_round_trips(harness, clock, case), case));
     let slow: Vec<_> = results.filter(|(median, case)| *median > case.round_trips_max).collect();

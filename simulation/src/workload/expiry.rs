@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quoris_resp::Reply;
 
+use super::across_shards::{UNRELATED_KEYS, run_with_expiry};
 use super::register::parse_value;
 use super::{Context, now_ms};
 use crate::client::Outcome;
@@ -17,12 +18,14 @@ const WRITE_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// Writes on one connection and reads on another until `context.stop` is set.
 pub async fn run(context: &mut Context) {
-    let mut reader = context.fork(1);
-    tokio::join!(write(context), read(&mut reader));
+    let (mut reader, mut other) = (context.fork(1), context.fork(2));
+    let across_shards = async {
+        if other.spans_shards {
+            run_with_expiry(&mut other).await;
+        }
+    };
+    tokio::join!(write(context), read(&mut reader), across_shards);
 }
-
-/// Keys in the first and the last third of the slots.
-const OTHERS: [&str; 2] = ["{b}expiring", "{a}expiring"];
 
 fn last_of(outcome: Outcome) -> Outcome {
     match outcome {
@@ -51,7 +54,14 @@ async fn write(context: &mut Context) {
         let args = context.maybe_in_script(&args);
         let operation = context.record_invocation(&key, invocation);
         let outcome = if context.spans_shards && context.rng.percent(60) {
-            last_of(client.transaction(&[&["MSET", OTHERS[0], "1", OTHERS[1], "1"], &args]).await)
+            last_of(
+                client
+                    .transaction(&[
+                        &["MSET", UNRELATED_KEYS[0], "1", UNRELATED_KEYS[1], "1"],
+                        &args,
+                    ])
+                    .await,
+            )
         } else {
             client.request_with_timeout(&args, WRITE_TIMEOUT).await
         };
@@ -69,7 +79,7 @@ async fn read(context: &mut Context) {
         let key = current_key();
         let operation = context.record_invocation(&key, Invocation::Read);
         let outcome = if context.spans_shards && context.rng.percent(40) {
-            last_of(client.request(&["MGET", OTHERS[0], OTHERS[1], &key]).await)
+            last_of(client.request(&["MGET", UNRELATED_KEYS[0], UNRELATED_KEYS[1], &key]).await)
         } else {
             client.request(&context.maybe_in_script(&["GET", &key])).await
         };

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::sleep;
 
+use super::across_shards::UNRELATED_KEYS;
 use super::register::parse_value;
 use super::{Context, completion_of, now_ms};
 use crate::client::{Client, wrap_in_multi_exec};
@@ -50,14 +51,16 @@ async fn write(context: &mut Context) {
     }
 }
 
-/// Reads from one node with `GET`: alone, in a script or in a transaction.
+/// Reads from one node with `GET`, alone, in a script or in a transaction, or with `MGET`.
 async fn read(mut context: Context, node: usize) {
     let mut client =
         Client::new(context.nodes.clone(), node, true).through_gateway(context.uses_gateway);
     while !context.stop.get() {
         let key = current_key();
         let get = ["GET", &key];
-        let requests = if context.rng.percent(20) {
+        let requests = if context.spans_shards && context.rng.percent(70) {
+            vec![vec!["MGET", &key, UNRELATED_KEYS[0], UNRELATED_KEYS[1]]]
+        } else if context.rng.percent(20) {
             wrap_in_multi_exec(&[&get])
         } else {
             vec![context.maybe_in_script(&get)]

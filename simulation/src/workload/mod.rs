@@ -1,6 +1,7 @@
 //! Client workloads that run during fault injection. The seed selects a few for each run.
 
 pub mod acl;
+mod across_shards;
 pub mod append;
 pub mod bank;
 pub mod cache;

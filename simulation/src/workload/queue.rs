@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quoris_resp::Reply;
 
+use super::across_shards::wait_for_wakeup;
 use super::{Context, completion_of, now_ms, parse_number};
 use crate::client::{Client, Outcome};
 use crate::history::{Completion, Invocation};
@@ -37,6 +38,9 @@ pub async fn run(context: &mut Context) {
 
 /// Drains the queues.
 pub async fn finish(context: &mut Context) {
+    if context.spans_shards {
+        wait_for_wakeup(context).await;
+    }
     let mut client = context.connect();
     for (queue, commands) in COMMANDS.iter().enumerate() {
         let key = context.key_in(QUEUES, queue);

@@ -1,39 +1,21 @@
-//! Mutation testing for the simulation: injects known bugs into a copy of the source, and verifies
-//! that the simulation detects each.
-//!
-//! Each mutant removes something that safety or liveness depends on, and must cause a failing run
-//! within [`SEEDS_MAX`] seeds. All mutants are compiled into one binary, and an environment variable
-//! enables one of them (Untch, Offutt and Harrold, "Mutation Analysis Using Mutant Schemata", ISSTA
-//! 1993). `make mutants` tests all of them; `make mutants MUTANTS=seal` tests those whose
-//! description contains "seal".
-
-use std::collections::BTreeSet;
-use std::error::Error;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
-use std::{env, fs};
-
-/// The number of seeds within which a mutant must be detected.
-const SEEDS_MAX: u64 = 1000;
-
-type AnyResult<T> = Result<T, Box<dyn Error>>;
+//! The bugs that the simulation must detect.
 
 /// A bug that is injected by replacing a snippet of source code.
-struct Mutant {
-    description: &'static str,
+pub(crate) struct Mutant {
+    pub(crate) description: &'static str,
     /// The arguments of `simulate` that select the faults and workloads which expose the bug.
-    arguments: &'static str,
-    file: &'static str,
+    pub(crate) arguments: &'static str,
+    pub(crate) file: &'static str,
     /// The snippet to replace. It must occur exactly once in `file`.
-    original: &'static str,
+    pub(crate) original: &'static str,
     /// `ORIGINAL` stands for the snippet, and `ENABLED` for whether this mutant is enabled.
-    replacement: &'static str,
+    pub(crate) replacement: &'static str,
 }
 
-const MUTANTS: &[Mutant] = &[
+pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "across shards, an ordinary request ignores locks",
-        arguments: "--across-shards --profile outages --workload transactions",
+        arguments: "--across-shards --profile outages --workload bank",
         file: "node/gateway/src/dispatch/checks.rs",
         original: "self.check_locks(subject)?;",
         replacement: "if !ENABLED { ORIGINAL }",
@@ -82,14 +64,14 @@ const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         description: "across shards, a read is validated without the lease",
-        arguments: "--across-shards --profile outages --workload transactions",
+        arguments: "--across-shards --profile clocks --workload leases",
         file: "node/transactions/src/participant.rs",
         original: "replica.has_lease()",
         replacement: "ENABLED || ORIGINAL",
     },
     Mutant {
-        description: "across shards, a revoked grant validates",
-        arguments: "--across-shards --profile outages --workload bank",
+        description: "across shards, a shard that only reads does not validate its grant",
+        arguments: "--across-shards --profile stalls --workload expiry",
         file: "node/transactions/src/participant.rs",
         original: "self.validate(id, replica)?;",
         replacement: "if !ENABLED { ORIGINAL }",
@@ -156,6 +138,41 @@ const MUTANTS: &[Mutant] = &[
         file: "node/transactions/src/participant.rs",
         original: "self.subscriptions.entry(*key).or_default().insert(origin);",
         replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
+        description: "across shards, a locked key expires",
+        arguments: "--across-shards --profile outages --workload expiry",
+        file: "node/shard/src/service/effects.rs",
+        original: "!it.is_locked(self.lock_id(*db, key))",
+        replacement: "ENABLED || ORIGINAL",
+    },
+    Mutant {
+        description: "across shards, a part executes at the time of its commit",
+        arguments: "--across-shards --profile outages --workload expiry",
+        file: "node/engine/src/apply/transactions/mod.rs",
+        original: "part.time_ms.min(entry_time_ms)",
+        replacement: "if ENABLED { entry_time_ms } else { ORIGINAL }",
+    },
+    Mutant {
+        description: "across shards, a grant validates after an expiry under a shared lock",
+        arguments: "--across-shards --profile outages --workload expiry",
+        file: "node/transactions/src/participant.rs",
+        original: "replica.applied_time_ms() >= valid_until_ms",
+        replacement: "!ENABLED && ORIGINAL",
+    },
+    Mutant {
+        description: "across shards, a grant ignores an expiry that is not yet in the log",
+        arguments: "--across-shards --profile clocks --workload expiry",
+        file: "node/shard/src/service/transactions/replica.rs",
+        original: "time_ms > applied_ms",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "across shards, a snapshot omits prepared parts",
+        arguments: "--across-shards --profile outages --workload bank",
+        file: "node/engine/src/apply/transactions/record.rs",
+        original: "prepared.chain(decisions)",
+        replacement: "prepared.filter(|_| !ENABLED).chain(decisions)",
     },
     Mutant {
         description: "an upgrade is finalized before the data directories are prepared",
@@ -684,141 +701,3 @@ const MUTANTS: &[Mutant] = &[
         replacement: "for (shard, slots) in changes.iter().filter(|_| !ENABLED) {",
     },
 ];
-
-fn main() -> AnyResult<ExitCode> {
-    let filter = env::args().nth(1).unwrap_or_default();
-    let binary = build(&write_mutated_copy()?)?;
-    let selected = MUTANTS.iter().enumerate().filter(|(_, it)| it.description.contains(&filter));
-    let (mut count, mut survivors) = (0, 0);
-    for (number, mutant) in selected {
-        let violation = find_violation(&binary, number, mutant)?;
-        count += 1;
-        survivors += usize::from(violation.is_none());
-        let violation = violation.unwrap_or_else(|| format!("SURVIVED {SEEDS_MAX} seeds"));
-        println!("{}\n    {violation:.200}", mutant.description);
-    }
-    println!("{survivors} of {count} mutants survived");
-    Ok(if survivors == 0 && count > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// Returns the repository root.
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
-/// Returns the name of the environment variable that enables a mutant.
-fn variable(number: usize) -> String {
-    format!("QUORIS_MUTANT_{number}")
-}
-
-/// Injects all mutants of `file` into its source code.
-fn mutate(file: &str, mut code: String) -> String {
-    for (number, mutant) in MUTANTS.iter().enumerate().filter(|(_, mutant)| mutant.file == file) {
-        // Some crates are `no_std`.
-        let is_enabled =
-            format!("({{ extern crate std; std::env::var_os({:?}).is_some() }})", variable(number));
-        let replacement =
-            mutant.replacement.replace("ORIGINAL", mutant.original).replace("ENABLED", &is_enabled);
-        code = code.replacen(mutant.original, &replacement, 1);
-    }
-    if file == "Cargo.toml" {
-        // The copy shares the target directory, so that dependencies are built only once. With its
-        // own version, its crates do not overwrite the real ones.
-        let version = concat!("\nversion = \"", env!("CARGO_PKG_VERSION"));
-        code = code.replacen(version, &format!("{version}-mutants"), 1);
-    }
-    code
-}
-
-/// Updates the mutated copy of the source tree and returns its path. Unchanged files are not
-/// rewritten, so that Cargo does not rebuild them.
-fn write_mutated_copy() -> AnyResult<PathBuf> {
-    let (root, copy) = (root(), root().join("target/mutants"));
-    let git_args = ["ls-files", "--cached", "--others", "--exclude-standard"];
-    let listing = Command::new("git").args(git_args).current_dir(&root).output()?;
-    let listing = String::from_utf8(listing.stdout)?;
-    let files = listing.lines().filter(|file| root.join(file).exists());
-    fs::create_dir_all(&copy)?;
-    remove_files_except(&copy, &files.map(|file| copy.join(file)).collect())?;
-    for file in listing.lines() {
-        let (Ok(bytes), to) = (fs::read(root.join(file)), copy.join(file)) else { continue };
-        let bytes = match String::from_utf8(bytes) {
-            Ok(code) => mutate(file, code).into_bytes(),
-            Err(binary) => binary.into_bytes(),
-        };
-        if !fs::read(&to).is_ok_and(|existing| existing == bytes) {
-            fs::create_dir_all(to.parent().expect("a file has a parent directory"))?;
-            fs::write(to, bytes)?;
-        }
-    }
-    Ok(copy)
-}
-
-/// Removes the other files below `dir`. A module that has moved would otherwise be found twice.
-fn remove_files_except(dir: &Path, kept: &BTreeSet<PathBuf>) -> AnyResult<()> {
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            remove_files_except(&path, kept)?;
-        } else if !kept.contains(&path) {
-            fs::remove_file(path)?;
-        }
-    }
-    Ok(())
-}
-
-/// Builds `simulate` in `copy` and returns the path of the binary.
-fn build(copy: &Path) -> AnyResult<PathBuf> {
-    let target = root().join("target");
-    let output = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["build", "--offline", "--profile", "sim", "-p", "quoris-simulation"])
-        .args(["--bin", "simulate", "--target-dir"])
-        .arg(&target)
-        // The copy is nested in the repository, so Cargo would otherwise merge the flags of two
-        // config files.
-        .env("RUSTFLAGS", "--cfg tokio_unstable")
-        .current_dir(copy)
-        .output()?;
-    if !output.status.success() {
-        eprintln!("{}", String::from_utf8_lossy(&output.stderr));
-        return Err("failed to build the mutants".into());
-    }
-    let binary = copy.join("simulate");
-    fs::copy(target.join("sim/simulate"), &binary)?;
-    Ok(binary)
-}
-
-/// Returns the first violation with the mutant enabled, or `None` if the mutant survived.
-///
-/// # Errors
-/// Fails if the violation also occurs without the mutant.
-fn find_violation(binary: &Path, number: usize, mutant: &Mutant) -> AnyResult<Option<String>> {
-    let simulate = || {
-        let mut command = Command::new(binary);
-        command.args(mutant.arguments.split(' ')).args(["--no-shrink", "--failures", "1"]);
-        command
-    };
-    let output =
-        simulate().arg(format!("--seeds={SEEDS_MAX}")).env(variable(number), "").output()?;
-    if output.status.success() {
-        return Ok(None);
-    }
-    let stdout = String::from_utf8(output.stdout)?;
-    let violation = stdout.lines().take(2).collect::<Vec<_>>().join(" ");
-    let seed = violation.strip_prefix("seed ").and_then(|rest| rest.split(':').next());
-    let seed = seed.ok_or_else(|| format!("unexpected output: {stdout}"))?;
-    if !simulate().args(["--in-process", "--from", seed]).output()?.status.success() {
-        return Err(format!("{} --from {seed} fails without a mutant", mutant.arguments).into());
-    }
-    Ok(Some(violation))
-}
-
-#[cfg(test)]
-#[test]
-fn every_mutant_matches_its_source_once() {
-    for mutant in MUTANTS {
-        let code =
-            fs::read_to_string(root().join(mutant.file)).expect("failed to read the mutated file");
-        assert_eq!(code.matches(mutant.original).count(), 1, "{}", mutant.description);
-    }
-}

@@ -1,0 +1,123 @@
+//! The cost and the recovery time of a transaction across two shards, with default settings.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_topology::Slot;
+
+use super::{run_for, run_until, set_bus_latency, start_cluster};
+use crate::client::connect_to_gateway;
+use crate::faults::network::set_isolated;
+use crate::harness::Harness;
+use crate::profile::ClusterSpec;
+use crate::system_clock::SystemClock;
+
+const ROUND_TRIP: Duration = Duration::from_millis(10);
+/// Those of a transaction that writes on two shards, including the replication of its entries.
+const ROUND_TRIPS: u32 = 7;
+
+fn leader_of(harness: &Harness, key: &str) -> usize {
+    let shard =
+        harness.nodes.topology().unwrap().shard_of(Slot::of_key(key.as_bytes())).unwrap().id;
+    let leaders = harness.nodes.leaders();
+    let mut nodes = harness.nodes.members().filter(|(node, _)| leaders.contains(node));
+    nodes.find(|(_, it)| it.shard.cluster().view.shard_id() == shard).unwrap().0
+}
+
+#[test]
+fn locks_clear_within_two_seconds_of_losing_the_gateway() {
+    isolate_at_every_step(|_, gateway| gateway);
+}
+
+#[test]
+fn locks_clear_within_two_seconds_of_losing_the_leader_of_the_home() {
+    isolate_at_every_step(|harness, _| leader_of(harness, "a"));
+}
+
+#[test]
+fn locks_clear_within_two_seconds_of_losing_the_leader_of_another_writer() {
+    isolate_at_every_step(|harness, _| leader_of(harness, "b"));
+}
+
+/// Unlike a process that exits, an isolated node closes no connection.
+fn isolate_at_every_step(choose_victim: fn(&Harness, usize) -> usize) {
+    let clock = &SystemClock::simulate();
+    let harness = &mut start_cluster(ClusterSpec { shards: 2, ..ClusterSpec::ONE_SHARD });
+    set_bus_latency(harness, ROUND_TRIP / 2);
+    run_until(harness, clock, Harness::admin_tasks_done);
+    for step in 1..=ROUND_TRIPS {
+        run_for(harness, clock, Duration::from_secs(3));
+        let leaders = harness.nodes.leaders();
+        let followers: Vec<_> = (0..6).filter(|node| !leaders.contains(node)).collect();
+        let (gateway, observer) = (followers[0], followers[1]);
+        let is_sent = Rc::new(Cell::new(false));
+        let sender = Rc::clone(&is_sent);
+        harness.spawn_admin_task(async move |admin| {
+            let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+            client.query(&["MSET", "a", "old", "b", "old"]).await.unwrap();
+            sender.set(true);
+            let reply = client.query(&["MSET", "a", "new", "b", "new"]).await.unwrap();
+            assert_eq!(reply.as_str(), Some("OK"));
+        });
+        run_until(harness, clock, |_| is_sent.get());
+        run_for(harness, clock, ROUND_TRIP * (4 * step - 1) / 4);
+        let (victim, isolated_at) = (choose_victim(harness, gateway), harness.sim.elapsed());
+        set_isolated(harness, &[victim], true);
+
+        let has_read = Rc::new(Cell::new(false));
+        let reader = Rc::clone(&has_read);
+        harness.spawn_admin_task(async move |admin| {
+            let mut client = connect_to_gateway(&admin.address(observer)).await.unwrap();
+            let reply = client.query(&["MGET", "a", "b"]).await.unwrap();
+            assert!(matches!(reply.as_slice(), Some([a, b]) if a == b), "{reply:?}");
+            reader.set(true);
+        });
+        run_until(harness, clock, |_| has_read.get());
+        let outage = harness.sim.elapsed().saturating_sub(isolated_at);
+        println!("step {step}: {outage:?}");
+        assert!(outage <= Duration::from_secs(2));
+        set_isolated(harness, &[victim], false);
+        run_until(harness, clock, Harness::admin_tasks_done);
+    }
+}
+
+#[test]
+fn messages_do_not_grow_with_the_number_of_shards() {
+    let [few, many] = [3, 30].map(messages_per_transaction);
+    println!("{few} messages with 3 shards, {many} with 30");
+    assert!(few >= 10.0 && (few - many).abs() < 1.0);
+}
+
+/// Counts the messages between nodes without replicas, less those of an equally long idle period.
+fn messages_per_transaction(shards: usize) -> f64 {
+    const TRANSACTIONS: u32 = 150;
+    let clock = &SystemClock::simulate();
+    let spec = ClusterSpec { shards, nodes_per_shard: 1, ..ClusterSpec::ONE_SHARD };
+    let harness = &mut start_cluster(spec);
+    // Every message is then in flight at the end of exactly one step.
+    set_bus_latency(harness, Duration::from_micros(500));
+    run_until(harness, clock, |it| it.admin_tasks_done() && it.nodes.leaders().len() == shards);
+    let (gateway, clients) = (leader_of(harness, "c"), harness.sim.lookup("clients"));
+    let mut count_messages = |transactions| {
+        harness.spawn_admin_task(async move |admin| {
+            let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+            for _ in 0..transactions {
+                let reply = client.query(&["MSET", "a", "1", "b", "1"]).await.unwrap();
+                assert_eq!(reply.as_str(), Some("OK"));
+            }
+        });
+        let (count, end) = (Cell::new(0), harness.sim.elapsed() + Duration::from_secs(4));
+        run_until(harness, clock, |it| {
+            it.sim.links(|links| {
+                let bus = links.filter(|link| link.pair().0 != clients && link.pair().1 != clients);
+                count.set(count.get() + bus.flatten().count() as u32);
+            });
+            it.sim.elapsed() >= end
+        });
+        assert!(harness.admin_tasks_done());
+        f64::from(count.get())
+    };
+    let [_warm_up, idle, busy] = [1, 0, TRANSACTIONS].map(&mut count_messages);
+    (busy - idle) / f64::from(TRANSACTIONS)
+}
