@@ -21,6 +21,7 @@
 //! - `scripts`: expensive scripts on one node, and a job queue on three
 //! - `idle`: memory used by 10,000 connections
 //! - `standalone`: the standalone port, against the cluster port and against twemproxy
+//! - `transactions`: requests across three shards, against colocated keys
 //! - `zones`: latency against throughput with 1 ms between nodes, against `WAIT` and `WAITAOF`
 //! - `memory`: bytes per key and per element
 //! - `eviction`: behavior at `maxmemory`
@@ -61,6 +62,7 @@ mod sustained;
 mod table;
 mod throughput;
 mod traces;
+mod transactions;
 mod zones;
 
 use anyhow::{Result, bail};
@@ -90,7 +92,8 @@ fn main() -> Result<()> {
     }
     if suites.is_empty() {
         let all = "throughput collections messages scripts idle standalone zones memory eviction \
-                   snapshots catch-up migration failover features sustained scale idle-cluster";
+                   snapshots catch-up migration failover features sustained transactions \
+                   idle-cluster scale";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
     let run = page::describe_run()?;
@@ -103,6 +106,7 @@ fn main() -> Result<()> {
             "scripts" => scripts::run(options)?,
             "idle" => idle::run()?,
             "standalone" => standalone::run(options)?,
+            "transactions" => transactions::run(options)?,
             "zones" => zones::run(options)?,
             "memory" => memory::run(options)?,
             "eviction" => eviction::run(options)?,
