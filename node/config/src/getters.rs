@@ -44,7 +44,6 @@ getters! {
     /// 0 if it is disabled.
     standalone_tls_port -> u16 = number("standalone-tls-port") => |n| n as u16;
     standalone_timeout -> Duration = number("standalone-timeout") => |n| Duration::from_millis(n as u64);
-    standalone_reorder_pipelines -> bool = flag("standalone-reorder-pipelines");
     /// 0 if it is disabled.
     sentinel_port -> u16 = number("sentinel-port") => |n| n as u16;
     /// 0 if it is disabled.

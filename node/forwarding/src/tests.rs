@@ -75,9 +75,6 @@ impl Environment for Node {
     fn transaction_options(&self, _: bool) -> Options {
         unreachable!()
     }
-    fn may_reorder(&self) -> bool {
-        true
-    }
 
     fn denial(&self, command: &[u8]) -> Option<CommandError> {
         (words(command)[1] == "secret").then_some(CommandError::fixed("NOPERM"))
@@ -470,17 +467,13 @@ fn split_write_times_out_only_after_its_other_parts_have_ended() {
 
 #[test]
 fn invalidation_follows_the_replies_that_wait_for_another_shard() {
-    for (commands, expected) in
-        [("mget b c", "*2+b+c invalidate"), ("get b; get c; get b", "+b +c +b invalidate")]
-    {
-        let mut cluster = Cluster::new(3);
-        cluster.send(1, commands);
-        cluster.deliver_requests(0);
-        cluster.invalidate(0);
-        cluster.deliver_responses(0);
-        cluster.round_trips(1);
-        assert_eq!(cluster.output(1), expected);
-    }
+    let mut cluster = Cluster::new(3);
+    cluster.send(1, "mget b c");
+    cluster.deliver_requests(0);
+    cluster.invalidate(0);
+    cluster.deliver_responses(0);
+    cluster.round_trips(1);
+    assert_eq!(cluster.output(1), "*2+b+c invalidate");
 }
 
 #[test]

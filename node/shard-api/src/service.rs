@@ -19,7 +19,7 @@ use quoris_topology::ShardId;
 use quoris_transactions::TransactionId;
 use quoris_transactions::coordinator::{CopyJob, CopyResult};
 use quoris_transactions::locks::Access;
-use quoris_transactions::participant::{Origin, Resolution, Step, StepReply};
+use quoris_transactions::participant::{Lock, Origin, Resolution, Step, StepReply};
 use quoris_types::{LogIndex, Term};
 use tokio::time::Instant;
 
@@ -395,6 +395,9 @@ pub trait Transactions<C> {
 
     /// Empty unless this node leads.
     fn unresolved(&self) -> Vec<Unresolved>;
+
+    /// The lock request of an unfinished transaction, if this node has granted it.
+    fn lock_request(&self, id: TransactionId) -> Option<Lock>;
 
     /// Returns the state of transactions at some time after the call, or `None` unless this node
     /// leads. May wait indefinitely without a quorum.

@@ -79,10 +79,13 @@ pub struct LockSet {
 
 impl FromIterator<(Target, Mode)> for LockSet {
     fn from_iter<I: IntoIterator<Item = (Target, Mode)>>(locks: I) -> Self {
-        let mut set = LockSet::default();
-        for (target, mode) in locks {
+        let (mut set, mut locks) = (LockSet::default(), locks.into_iter());
+        while let Some((target, mode)) = locks.next() {
             match target {
-                Target::Key(id) => set.keys[mode as usize].push(id),
+                Target::Key(id) => {
+                    set.keys[mode as usize].reserve(1 + locks.size_hint().0);
+                    set.keys[mode as usize].push(id);
+                }
                 Target::Slot(slot) => {
                     let first = u64::from(slot.number()) << 48;
                     set.ranges.push((first, first | u64::MAX >> 16, mode));

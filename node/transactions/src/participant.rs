@@ -465,6 +465,11 @@ impl Participant {
         self.transactions.contains_key(&id)
     }
 
+    /// Its lock request, which is empty if the part was inherited.
+    pub fn lock_request(&self, id: TransactionId) -> Option<&Lock> {
+        self.transactions.get(&id).map(|it| &it.lock)
+    }
+
     /// The memory that unfinished parts may allocate.
     pub fn reserved_bytes(&self) -> u64 {
         let reserved = |it: &Transaction| match it.state {

@@ -169,25 +169,6 @@ fn keyspace_commands_cover_all_shards() {
 }
 
 #[test]
-fn reordered_pipelines_need_one_request_per_shard() {
-    let cluster = start(3, 1, &[]);
-    let client = &mut connect(&cluster, 0);
-    let requests =
-        || info::<u64>(cluster.nodes[0].address(), "quoris_forwarding_requests").unwrap();
-    let mut run = |first: u64| {
-        let before = requests();
-        let expected: Vec<_> = (first..first + 10).map(|n| format!("{n}; {n}; {n}")).collect();
-        assert_eq!(client.call(&["INCR a; INCR b; INCR c"; 10].join("; ")), expected.join("; "));
-        client.call("CONFIG SET standalone-reorder-pipelines yes");
-        requests() - before
-    };
-    // The ordered pipeline is a transaction across shards.
-    assert_eq!([run(1), run(11)], [0, 3]);
-    let commands = "INCR a; MULTI; INCR b; EXEC; GET a; MGET a b; INCR a; INCR b";
-    assert_eq!(client.call(commands), "21; OK; QUEUED; [21]; 21; [21 21]; 22; 22");
-}
-
-#[test]
 fn subscribers_get_messages_and_notifications_from_all_shards() {
     let cluster = start(3, 1, &[]);
     let [subscriber, client, tracker] = &mut [0, 1, 0].map(|node| connect(&cluster, node));

@@ -114,6 +114,21 @@ fn tracked_keys_are_invalidated_from_all_shards() {
 }
 
 #[test]
+fn noloop_skips_own_transactions_and_keeps_tracking_their_reads() {
+    let cluster = start(3, 1, &[]);
+    for mode in ["", "BCAST"] {
+        let [client, writer] = &mut [0, 1].map(|node| connect(&cluster, node));
+        client.call(&format!("HELLO 3; CLIENT TRACKING ON NOLOOP {mode}; MGET a b"));
+        assert!(client.call("MULTI; MSET a 1 b 1; MGET a b; EXEC").ends_with("[OK [1 1]]"));
+        assert_eq!(client.call("MGET {a}x {b}x"), "[nil nil]");
+        for key in ["a", "b"] {
+            writer.call(&format!("MSET {key} 2"));
+            assert_eq!(client.read(1), format!("[invalidate [{key}]]"));
+        }
+    }
+}
+
+#[test]
 fn large_values_are_copied_up_to_a_limit() {
     let cluster = start(3, 1, &[]);
     let client = &mut connect(&cluster, 0);

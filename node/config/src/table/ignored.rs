@@ -44,6 +44,8 @@ const DIRECTIVES: &[Directive] = &[
     // Earlier releases.
     flag("standalone-split-writes", false, "Split `MSET`, `DEL` and `UNLINK` by shard.")
         .ignored("these commands are atomic across shards"),
+    flag("standalone-reorder-pipelines", false, "Group the commands of a pipeline by shard.")
+        .ignored("an ordered pipeline runs as a transaction across shards"),
     // Snapshots.
     special(
         "save",

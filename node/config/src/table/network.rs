@@ -29,12 +29,6 @@ const DIRECTIVES: &[Directive] = &[
         "Time in milliseconds for which a command on the standalone port waits for a leader. It \
          then gets an error that tells whether it may have been executed.",
     ),
-    flag(
-        "standalone-reorder-pipelines",
-        false,
-        "Lets the standalone port group the commands of a pipeline by shard, instead of running \
-         them as a transaction across shards. Only commands for the same key keep their order.",
-    ),
     integer(
         "sentinel-port",
         PORT,

@@ -20,8 +20,7 @@ const SHARD_SETTINGS: [&str; 5] = [
 ];
 
 /// If any nodes differ in these, the result of a request depends on its shard or gateway.
-const CLUSTER_SETTINGS: [&str; 4] =
-    ["databases", "notify-keyspace-events", "proto-max-bulk-len", "standalone-reorder-pipelines"];
+const CLUSTER_SETTINGS: [&str; 3] = ["databases", "notify-keyspace-events", "proto-max-bulk-len"];
 
 /// Runs all checks.
 pub fn audit(status: &ClusterStatus) -> Vec<Finding> {

@@ -55,7 +55,7 @@ pub(super) fn on_step(
     gateway.service.on_step((origin, id), step, checked.err());
 }
 
-/// Applies the checks of dispatch that the shard does not know, and names the watcher by its proxy.
+/// Applies the checks of dispatch that the shard does not know, and names clients by their proxies.
 fn check_lock(
     gateway: &Gateway,
     stream: &RefCell<Stream>,
@@ -81,6 +81,7 @@ fn check_lock(
         LockedKey::decode_all(&lock.keys)
             .for_each(|key| gateway.tracking.track_key(key.name, proxy.id));
     }
+    lock.noloop_client = proxies.get(&lock.noloop_client).map_or(0, |proxy| proxy.id);
     lock.no_touch |= !gateway.reads_touch_keys.get();
     observe(gateway, &lock.reads, !lock.writes && gateway.notifications.is_keymiss_enabled());
     Ok(())

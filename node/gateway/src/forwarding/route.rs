@@ -114,13 +114,13 @@ impl Environment for ClientView<'_> {
     }
 
     fn transaction_options(&self, has_caching_override: bool) -> Options {
-        let is_tracked = self
-            .session
-            .tracking
-            .borrow()
-            .as_ref()
-            .is_some_and(|it| it.tracks(has_caching_override));
-        Options { is_tracked, no_touch: self.session.options.no_touch.get(), ..Options::default() }
+        let tracking = self.session.tracking.borrow();
+        Options {
+            is_tracked: tracking.as_ref().is_some_and(|it| it.tracks(has_caching_override)),
+            noloop: tracking.as_ref().is_some_and(|it| it.noloop),
+            no_touch: self.session.options.no_touch.get(),
+            ..Options::default()
+        }
     }
 
     fn shard_of(&self, commands: &[u8], db: u16) -> Option<ShardId> {
@@ -131,10 +131,6 @@ impl Environment for ClientView<'_> {
             .slot()
             .filter(|_| !extent.is_distributed(self.gateway) && !extent.needs_ownership);
         topology.shard_of(slot?).map(|shard| shard.id)
-    }
-
-    fn may_reorder(&self) -> bool {
-        self.gateway.config.borrow().standalone_reorder_pipelines()
     }
 
     fn denial(&self, commands: &[u8]) -> Option<CommandError> {

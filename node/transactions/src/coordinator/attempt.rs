@@ -305,6 +305,7 @@ impl Attempt {
             no_touch: first.options.no_touch,
             watcher: client_if(first.options.watched.contains(&shard.id)),
             tracker: client_if(first.options.is_tracked),
+            noloop_client: client_if(first.options.noloop),
             subscriptions: awaited.filter(|key| key.shard == shard.id).map(|key| key.id).collect(),
             ..Lock::default()
         }

@@ -20,6 +20,9 @@ use super::request::{CallView, Key, Request};
 use crate::ClientId;
 use crate::locks::{LockSet, LockedKey, Mode};
 
+/// The room that a reply initially has for each key.
+const SHORT_REPLY_BYTES: usize = 16;
+
 /// Commands that the caller must run in a [`Scratch`](quoris_engine::transactions::Scratch).
 pub struct CopyJob {
     pub client: ClientId,
@@ -202,7 +205,8 @@ impl Plan {
 
     /// Returns the replies to the next request, one per unit, or `None` if some were lost.
     pub(super) fn replies(&mut self, request: &Request) -> Option<Vec<u8>> {
-        let (mut out, mut is_complete, mut calls) = (Vec::new(), true, request.calls());
+        let mut out = Vec::with_capacity(request.keys.len() * SHORT_REPLY_BYTES);
+        let (mut is_complete, mut calls) = (true, request.calls());
         for unit in &request.units {
             unit.inspect(|count| Writer::new(&mut out, Protocol::Resp2).array(*count));
             for view in calls.by_ref().take(unit.unwrap_or(1)) {

@@ -32,6 +32,8 @@ pub struct Options {
     pub watched: Vec<ShardId>,
     /// Its proxies track the keys for client-side caching.
     pub is_tracked: bool,
+    /// It wants no invalidations for its own writes.
+    pub noloop: bool,
     pub no_touch: bool,
     /// The client can send the units in smaller requests, or one shard at a time.
     pub is_divisible: bool,
@@ -143,9 +145,17 @@ pub struct Request {
 }
 
 impl Request {
-    /// The units will be ranges of `bytes`.
-    pub fn new(options: Options, bytes: Bytes) -> Self {
-        Request { options, bytes, ..Request::default() }
+    /// The units will be ranges of `bytes`. It has room for `unit_count` commands like `SET`.
+    pub fn new(options: Options, bytes: Bytes, unit_count: usize) -> Self {
+        Request {
+            options,
+            bytes,
+            spans: Vec::with_capacity(3 * unit_count),
+            calls: Vec::with_capacity(unit_count),
+            keys: Vec::with_capacity(unit_count),
+            units: Vec::with_capacity(unit_count),
+            ..Request::default()
+        }
     }
 
     /// Adds a command, or `MULTI` up to its `EXEC`, that has passed the checks of dispatch.
@@ -364,13 +374,15 @@ impl Request {
     pub(super) fn complete(&mut self, shards: Vec<ShardId>, now: Instant) {
         (self.shards, self.submitted_at) = (shards, Some(now));
         self.locks = self.key_locks().collect();
+        let reads = |it: &Call| !it.command.is_write() || it.command.spec.group == Group::Scripting;
+        self.options.is_tracked = self.options.is_tracked && self.calls.iter().any(reads);
         let is_mergeable = self.calls.iter().all(Call::is_mergeable);
         if !is_mergeable {
             self.choose_copies();
         }
-        let Options { is_tracked, no_touch, ref watched, .. } = self.options;
+        let Options { is_tracked, noloop, no_touch, ref watched, .. } = self.options;
         let is_alone =
-            is_tracked || no_touch || !(watched.is_empty() && self.conditions.is_empty());
+            is_tracked || noloop || no_touch || !(watched.is_empty() && self.conditions.is_empty());
         self.class = match &self.calls[..] {
             _ if is_alone => Class::Alone,
             _ if is_mergeable && self.writes() => Class::Write,

@@ -108,13 +108,9 @@ impl Client {
             self.units[0].kind = UnitKind::Answered(Effect::Replies { bytes, count });
             self.units[0].is_sent = false;
         }
-        let mut has_skipped = false;
-        for unit in &mut self.units {
+        for unit in self.units.iter_mut().filter(|unit| unit.is_sent) {
             if replies.is_empty() {
                 return;
-            } else if !unit.is_sent {
-                has_skipped |= unit.needs_leader();
-                continue;
             }
             let reply = match (&unit.kind, split_reply(&replies)) {
                 // `DEBUG PROTOCOL` can add a push message to its reply.
@@ -122,8 +118,7 @@ impl Client {
                 (_, Some((reply, _))) => replies.split_to(reply.len()),
                 (_, None) => return self.phase = Phase::Closing,
             };
-            // A reply that has to wait must not keep its whole frame allocated.
-            unit.answer(if has_skipped { Bytes::copy_from_slice(&reply) } else { reply });
+            unit.answer(reply);
         }
     }
 

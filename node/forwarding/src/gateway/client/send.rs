@@ -18,11 +18,8 @@ use tokio::time::Instant;
 
 use super::{Client, PIPELINE_BYTES_MAX, Phase, RemoteProxy, Request};
 use crate::gateway::split::{Next, Split};
-use crate::gateway::unit::{Effect, UnitKind};
+use crate::gateway::unit::Effect;
 use crate::gateway::{Forwarder, HELD_BYTES_MAX, Stream};
-
-/// No further units are sent ahead of an earlier one while this many bytes of replies wait for it.
-const STORED_BYTES_MAX: usize = 1 << 20;
 
 /// A [`Client`]'s view of its node and its connection. The client and the
 /// [`Forwarder`] are borrowed during these calls.
@@ -44,8 +41,6 @@ pub trait Environment {
     fn transaction_options(&self, has_caching_override: bool) -> Options;
     /// The shard of a unit that has keys of one shard, and concerns no other data.
     fn shard_of(&self, commands: &[u8], db: u16) -> Option<ShardId>;
-    /// Whether a unit may be sent ahead of those for other shards.
-    fn may_reorder(&self) -> bool;
     /// The error for a unit that the client's user may not run.
     fn denial(&self, commands: &[u8]) -> Option<CommandError>;
     fn settings(&self) -> wire::Settings;
@@ -121,9 +116,7 @@ impl Client {
                 Route::Refused(error) => return Err(Effect::Error(error)),
             };
             self.add_following_units(target.shard, env);
-            if !env.may_reorder()
-                && self.submit_run(forwarder, /* needs_transaction */ false, env)
-            {
+            if self.submit_run(forwarder, /* needs_transaction */ false, env) {
                 return Ok(());
             }
         }
@@ -144,28 +137,11 @@ impl Client {
 
     /// Marks the units after the first that can be sent to `shard` with it.
     fn add_following_units(&mut self, shard: ShardId, env: &impl Environment) {
-        let (mut has_skipped, mut stored_bytes, may_reorder) = (false, 0, env.may_reorder());
-        for unit in self.units.iter_mut().skip(1) {
-            let is_movable = match &unit.kind {
-                UnitKind::Answered(Effect::Replies { bytes, .. }) => {
-                    stored_bytes += bytes.len();
-                    continue;
-                }
-                UnitKind::Answered(_) | UnitKind::Local => continue,
-                UnitKind::Transaction(transaction) => transaction.parts.is_none(),
-                _ => true,
-            };
-            let owner = env.shard_of(&self.pipeline.commands[unit.range.clone()], unit.db);
-            has_skipped |= owner != Some(shard);
-            if has_skipped
-                && !(owner.is_some()
-                    && may_reorder
-                    && is_movable
-                    && stored_bytes < STORED_BYTES_MAX)
-            {
+        for unit in self.units.iter_mut().skip(1).filter(|unit| unit.needs_leader()) {
+            if env.shard_of(&self.pipeline.commands[unit.range.clone()], unit.db) != Some(shard) {
                 return;
             }
-            unit.is_sent = owner == Some(shard);
+            unit.is_sent = true;
         }
     }
 

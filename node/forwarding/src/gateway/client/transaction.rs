@@ -23,7 +23,7 @@ impl Client {
             has_blocked: pipeline.is_blocked,
             ..self.options(env)
         };
-        let mut request = Request::new(options, pipeline.commands.clone());
+        let mut request = Request::new(options, pipeline.commands.clone(), 1);
         request.add_unit(unit.range.clone(), unit.db, &env.topology()).map_err(|refusal| {
             Effect::Error(match refusal {
                 Refusal::Unassigned => Route::unassigned(),
@@ -51,14 +51,15 @@ impl Client {
             return false;
         }
         let options = Options { is_divisible: true, ..self.options(env) };
+        let units_max = self.units.len().min(PIPELINE_UNITS_MAX >> self.pipeline.divisions);
         let (mut request, topology) =
-            (Request::new(options, self.pipeline.commands.clone()), env.topology());
+            (Request::new(options, self.pipeline.commands.clone(), units_max), env.topology());
         let is_plain = |unit: &&Unit| match &unit.kind {
             UnitKind::Transaction(transaction) => transaction.watch.is_none(),
             kind => matches!(kind, UnitKind::Read | UnitKind::Write),
         };
         let units = self.units.iter().filter(|unit| unit.needs_leader()).take_while(is_plain);
-        for unit in units.take(PIPELINE_UNITS_MAX >> self.pipeline.divisions) {
+        for unit in units.take(units_max) {
             if request.add_unit(unit.range.clone(), unit.db, &topology).is_err() {
                 break;
             }

@@ -32,6 +32,7 @@ use quoris_config::Config;
 use quoris_engine::effects::Effect;
 use quoris_engine::{KeyState, Run};
 use quoris_shard_api::ShardService;
+use quoris_transactions::locks::LockedKey;
 
 use self::prefixes::Prefixes;
 pub(crate) use self::redirects::Redirects;
@@ -236,6 +237,7 @@ impl Tracking {
 
     /// Sends the invalidations for the next effects of an entry.
     pub(crate) fn invalidate(&self, effects: &[Effect]) {
+        self.attribute_parts(effects);
         self.end_items();
         let (mut writers, mut writer) = (self.entry_writers.take().into_iter().peekable(), None);
         for (position, effect) in effects.iter().enumerate() {
@@ -255,6 +257,22 @@ impl Tracking {
         }
         self.track_entry_reads(effects.len());
         self.send_broadcast_invalidations();
+    }
+
+    /// Treats each part of a transaction across shards as an item of its client.
+    fn attribute_parts(&self, effects: &[Effect]) {
+        let mut start = 0;
+        for (end, effect) in effects.iter().enumerate() {
+            let Effect::PartExecuted { id, .. } = effect else { continue };
+            let lock = self.service.lock_request(*id).unwrap_or_default();
+            self.begin_item(lock.noloop_client, std::mem::replace(&mut start, end));
+            if lock.noloop_client != 0 && lock.tracker != 0 {
+                // Its writes silently end the tracking of keys that it may also have read.
+                self.begin_item(lock.noloop_client, end);
+                LockedKey::decode_all(&lock.keys)
+                    .for_each(|key| self.track_key(key.name, lock.noloop_client));
+            }
+        }
     }
 
     /// Tracks the reads that the entry made before its effect number `effect`.

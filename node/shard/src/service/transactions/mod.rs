@@ -23,7 +23,7 @@ use quoris_topology::health::StuckLock;
 use quoris_transactions::coordinator::{CopyJob, CopyResult};
 use quoris_transactions::locks::{Access, LockedKey, Owner};
 use quoris_transactions::participant::{
-    Origin, Output, Participant, Resolution, Step, StepReply, TICK_INTERVAL,
+    Lock, Origin, Output, Participant, Resolution, Step, StepReply, TICK_INTERVAL,
 };
 use quoris_transactions::{TIME_DIFFERENCE_MS_MAX, TransactionId, decode_shards};
 use quoris_types::Term;
@@ -103,6 +103,10 @@ impl<F: Frontend> Transactions<F::Client> for Service<F> {
             peers: decode_shards(peers).collect(),
         })
         .collect()
+    }
+
+    fn lock_request(&self, id: TransactionId) -> Option<Lock> {
+        self.transactions.participant.borrow().lock_request(id).cloned()
     }
 
     fn report(&self, ids: Vec<TransactionId>) -> LocalBoxFuture<'_, Option<Resolution>> {
