@@ -87,8 +87,8 @@ pub struct AddShard {
     /// Do not migrate any slots to the new shard
     #[arg(long)]
     pub empty: bool,
-    /// Do not first colocate the databases in which standalone clients use keys of different slots
-    /// together; those commands then fail
+    /// Do not first colocate the databases in which standalone clients send requests that cannot
+    /// run across shards, such as scripts with undeclared keys; those requests then fail
     #[arg(long)]
     pub no_colocate: bool,
     /// How long to wait for the shard to form

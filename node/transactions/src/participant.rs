@@ -53,8 +53,13 @@ pub trait Replica {
     /// Checks that the shard serves the keys and that no watched key has changed, and runs the
     /// reads. Unless `follows_barrier` is set, returns `None` if a proposal in flight or the current
     /// time could change a key.
-    fn read(&self, lock: &Lock, locks: &LockSet, follows_barrier: bool)
-    -> Checked<Option<Reading>>;
+    fn read(
+        &self,
+        from: (Origin, TransactionId),
+        lock: &Lock,
+        locks: &LockSet,
+        follows_barrier: bool,
+    ) -> Checked<Option<Reading>>;
 
     fn has_lease(&self) -> bool;
 
@@ -241,7 +246,7 @@ impl Participant {
     ) -> Checked {
         let found = self.transactions.get_mut(&id).zip(self.locks.locks_of(Owner::Transaction(id)));
         let Some((Transaction { origin, lock, state, .. }, locks)) = found else { return Ok(()) };
-        match replica.read(lock, locks, follows_barrier)? {
+        match replica.read((*origin, id), lock, locks, follows_barrier)? {
             None => self.open.pending.push((*origin, id, Pending::Grant)),
             Some(Reading { replies, time_ms, valid_until_ms }) => {
                 *state = State::Granted { time_ms, valid_until_ms };
@@ -259,7 +264,7 @@ impl Participant {
                 let has_expired = replica.applied_time_ms() >= valid_until_ms;
                 if has_expired { Err(reply(Status::Expired)) } else { Ok(time_ms) }
             }
-            _ => Err(reply(Status::Unavailable)),
+            _ => Err(reply(Status::Revoked)),
         }
     }
 
@@ -390,7 +395,9 @@ impl Participant {
     pub fn tick(&mut self, now: Instant, timeout: Duration) {
         self.open.pending.append(&mut self.interrupted);
         self.open.is_due |= !self.open.records.is_empty();
-        let overdue = self.transactions.iter().filter(|(_, it)| now - it.since >= timeout);
+        let extra_time = |it: &Transaction| Duration::from_millis(it.lock.extra_time_ms.into());
+        let overdue =
+            self.transactions.iter().filter(|(_, it)| now - it.since >= timeout + extra_time(it));
         for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
             match self.transactions[&id] {
                 Transaction { state: State::Requested, origin, .. } => {

@@ -169,7 +169,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         description: "across shards, a snapshot omits prepared parts",
-        arguments: "--across-shards --profile outages --workload bank",
+        arguments: "--across-shards --profile outages --workload transactions",
         file: "node/engine/src/apply/transactions/record.rs",
         original: "prepared.chain(decisions)",
         replacement: "prepared.filter(|_| !ENABLED).chain(decisions)",

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_topology::Slot;
+use tokio::time::{sleep, timeout};
 
 use super::{run_for, run_until, set_bus_latency, start_cluster};
 use crate::client::connect_to_gateway;
@@ -80,6 +81,49 @@ fn isolate_at_every_step(choose_victim: fn(&Harness, usize) -> usize) {
         set_isolated(harness, &[victim], false);
         run_until(harness, clock, Harness::admin_tasks_done);
     }
+}
+
+/// Starts three shards, and stalls that of `b`. Returns the gateway and the stalled node.
+fn start_with_a_stalled_shard(clock: &SystemClock) -> (Harness, usize, usize) {
+    let mut harness =
+        start_cluster(ClusterSpec { shards: 3, nodes_per_shard: 1, ..ClusterSpec::ONE_SHARD });
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+    run_for(&mut harness, clock, Duration::from_secs(2));
+    let [gateway, stalled] = ["c", "b"].map(|key| leader_of(&harness, key));
+    harness.nodes.machine(stalled).thread.set_stalled(true);
+    (harness, gateway, stalled)
+}
+
+#[test]
+fn attempts_do_not_accumulate_on_a_slow_shard() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, stalled) = start_with_a_stalled_shard(clock);
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        assert_eq!(client.query(&["MSET", "a", "1", "b", "1"]).await.unwrap().as_str(), Some("OK"));
+    });
+    run_for(&mut harness, clock, Duration::from_secs(2));
+    harness.nodes.machine(stalled).thread.set_stalled(false);
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+    let server = harness.nodes.machine(gateway).running_server().unwrap();
+    assert_eq!(server.gateway.forwarder.borrow().transaction_stats().aborted, 1);
+}
+
+#[test]
+fn a_client_that_has_left_pops_nothing_after_a_delay() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, stalled) = start_with_a_stalled_shard(clock);
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        timeout(ROUND_TRIP, client.query(&["BLPOP", "a", "b", "0"])).await.unwrap_err();
+        client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        client.query(&["RPUSH", "a", "x"]).await.unwrap();
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(client.query(&["LLEN", "a"]).await.unwrap().as_integer(), Some(1));
+    });
+    run_for(&mut harness, clock, Duration::from_secs(2));
+    harness.nodes.machine(stalled).thread.set_stalled(false);
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
 }
 
 #[test]

@@ -123,6 +123,17 @@ fn request_that_stalls_a_leader_is_not_sent_to_the_next() {
 }
 
 #[test]
+fn transaction_across_shards_that_stalls_a_leader_is_not_sent_to_the_next() {
+    let cluster = shards::start(2, 3, &["--engine-stall-timeout", "100"]);
+    let mut client = shards::connect(&cluster, cluster.followers_of("b")[0]);
+    let pattern = slow_pattern(&mut client);
+    client.0.call(&["SADD", "a", &"a".repeat(4 << 20)]).expect("the server replies");
+    let reply = client.call(&format!("MULTI; SSCAN a 0 MATCH {pattern}; INCR b; EXEC"));
+    assert!(reply.ends_with("stalled or crashed the leader"), "{reply}");
+    assert_eq!(client.call("EXISTS a b"), "1");
+}
+
+#[test]
 fn leader_that_panics_reports_the_running_request() {
     let shard = Shard::start(&["--enable-debug-command", "yes"]);
     let mut client = shard.connect();

@@ -192,6 +192,34 @@ fn a_prepared_part_waits_for_its_home_and_survives_a_restart() {
     connect(&cluster, writer).wait_for("MGET a b", "[nil nil]");
 }
 
+#[test]
+fn reads_have_as_much_working_memory_as_on_one_shard() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    let members: String = (0..30_000).map(|it| format!(" {it} {it}")).collect();
+    client.call(&format!("ZADD a{members}; SETRANGE c 999 x"));
+    let replies = client.call("MULTI; ZINTERCARD 2 a a; LCS c c LEN; INCR b; EXEC");
+    assert!(replies.ends_with("[30000 1000 1]"), "{replies}");
+}
+
+#[test]
+fn a_stopped_shard_fails_only_its_commands_of_a_pipeline() {
+    let mut cluster = start(3, 1, &["--standalone-timeout", "3000"]);
+    cluster.nodes[1].kill();
+    let client = &mut connect(&cluster, 0);
+    assert!(client.call("GET c").starts_with("TRYAGAIN"));
+    let replies = client.call(&["INCR c; INCR a; MGET a c; INCR b"; 4].join("; "));
+    assert_eq!(replies.matches("TRYAGAIN").count(), 8, "{replies}");
+    assert_eq!(client.call("MGET a b"), "[4 4]");
+}
+
+#[test]
+fn a_pause_outlasts_the_timeout_of_the_gateway() {
+    let cluster = start(3, 1, &["--standalone-timeout", "3000"]);
+    query_text(cluster.nodes[cluster.leader_of("a")].address(), "CLIENT PAUSE 4000 WRITE");
+    assert_eq!(connect(&cluster, 0).call("MSET a 1 b 1"), "OK");
+}
+
 const ACCOUNTS: u64 = 24;
 
 fn balances(client: &mut Client) -> Vec<i64> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use quoris_bus::{ForwardedId, LeaderFrames};
+use quoris_engine::sessions::RequestId;
 use quoris_forwarding::gateway::{Client, Event, Forwarder, Settlement};
 use quoris_forwarding::{Link, Reassembly};
 use quoris_proto::forwarding as wire;
@@ -222,8 +223,12 @@ fn on_opened(gateway: &Rc<Gateway>, shard: ShardId, settlement: &Settlement) -> 
     let tracking = sessions.iter().filter(|session| session.tracking.borrow().is_some());
     tracking.for_each(|session| gateway.forward_settings(session));
     update_clients(gateway, sessions, |session, client, forwarder| {
-        let id = |number| ForwardedId { session: settlement.session, client: session.id, number };
-        let is_fatal = |number| gateway.cluster.peers.fatal_requests().is_reported(id(number));
+        let id = |RequestId { client, number }| ForwardedId {
+            session: settlement.session,
+            client,
+            number,
+        };
+        let is_fatal = |request| gateway.cluster.peers.fatal_requests().is_reported(id(request));
         if settlement.has_executed(session.id) {
             session.record_write(shard);
         }

@@ -65,8 +65,10 @@ fn check_lock(
     if let Some(error) = gateway.busy_error(Instant::now()) {
         return Err(rejection(&error));
     }
+    if gateway.parked.is_paused(lock.writes, lock.writes) {
+        return Err(reply(Status::Paused));
+    }
     if !stream.borrow().permits(lock.acl_version)
-        || gateway.parked.is_paused(lock.writes, lock.writes)
         || proxy::is_congested(gateway, stream)
         || gateway.service.placement().colocation().version != lock.colocation_version
     {
@@ -93,7 +95,8 @@ fn check_part(gateway: &Gateway) -> Checked {
         gateway.parked.is_paused(/* writes */ true, /* pauses_as_write */ true);
     match followers {
         Some(Followers::TooFew) => Err(rejection(&NO_REPLICAS)),
-        None | Some(Followers::Enough) if !is_paused => Ok(()),
+        _ if is_paused => Err(reply(Status::Paused)),
+        None | Some(Followers::Enough) => Ok(()),
         _ => Err(reply(Status::Unavailable)),
     }
 }

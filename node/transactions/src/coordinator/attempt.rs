@@ -27,12 +27,14 @@ const TIMES_DIFFER: &str =
 pub(super) enum Failure {
     Conflict,
     Expired,
-    TimedOut,
+    /// A shard or the gateway was too slow. The attempt has taken this long.
+    TimedOut(Duration),
     /// A request was withdrawn.
     Canceled,
     Unavailable(ShardId),
     /// The stream has ended while the leader had the reads.
-    Interrupted(ShardId),
+    Interrupted(ShardId, TransactionId),
+    Paused(ShardId),
     WatchFailed,
     TooLarge,
     Rejected(String),
@@ -41,6 +43,9 @@ pub(super) enum Failure {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Locking,
+    /// A lock request has timed out, and the other locks are released. Its reply is still awaited,
+    /// because another attempt would only queue behind it and repeat its reads.
+    Draining,
     /// A [`CopyJob`](super::CopyJob) is running.
     Computing,
     Preparing,
@@ -98,6 +103,11 @@ impl Attempt {
         let retry = Retry {
             waits: requests.iter().any(|it| it.retry.waits),
             is_exclusive: requests.iter().any(|it| it.retry.is_exclusive),
+            extra_time: if requests[0].retry.is_large {
+                limits.request_timeout
+            } else {
+                requests[0].retry.extra_time
+            },
             ..requests[0].retry
         };
         let reply_bytes_max = match retry.is_large {
@@ -130,7 +140,7 @@ impl Attempt {
 
     /// Whether the decision has not been sent, so that the coordinator may abort on its own.
     fn is_undecided(&self) -> bool {
-        matches!(self.phase, Phase::Locking | Phase::Computing | Phase::Preparing)
+        matches!(self.phase, Phase::Locking | Phase::Draining | Phase::Computing | Phase::Preparing)
     }
 
     /// Whether the next stream to `shard` must keep the replies of its part.
@@ -147,7 +157,7 @@ impl Attempt {
     pub(super) fn on_reply(&mut self, shard: ShardId, reply: StepReply, now: Instant) {
         let Some(at) = self.index_of(shard).filter(|at| self.peers[*at].is_awaited) else { return };
         self.causal_time_ms = self.causal_time_ms.max(reply.causal_time_ms);
-        let (peer, status) = (&mut self.peers[at], reply.status());
+        let (peer, status, elapsed) = (&mut self.peers[at], reply.status(), now - self.started_at);
         peer.is_awaited = false;
         peer.is_involved = matches!(status, Status::Granted | Status::Prepared);
         match (&self.phase, status) {
@@ -156,6 +166,7 @@ impl Attempt {
                 self.plan.shards[at].reads.replies = reply.data.unwrap_or_default();
             }
             (Phase::Preparing, Status::Prepared | Status::Unlocked)
+            | (Phase::Draining, Status::Granted)
             | (Phase::Aborting(_), Status::Aborted) => {}
             (Phase::Deciding | Phase::Committing, Status::Executed) => {
                 peer.log_index = Some(reply.log_index);
@@ -165,8 +176,10 @@ impl Attempt {
             (Phase::Committing | Phase::Aborting(_), Status::Prepared) => self.finish_on(at),
             // A disaster has discarded a part or the decision.
             (Phase::Committing | Phase::Aborting(_), _) => self.phase = Phase::Unknown,
-            (Phase::Deciding, _) => self.finish(Phase::Aborting(failure_of(shard, &reply))),
-            _ => self.abort(failure_of(shard, &reply)),
+            (Phase::Deciding, _) => {
+                self.finish(Phase::Aborting(failure_of(shard, &reply, elapsed)))
+            }
+            _ => self.abort(failure_of(shard, &reply, elapsed)),
         }
         self.advance(now);
     }
@@ -187,8 +200,8 @@ impl Attempt {
         let Some(at) = self.index_of(shard) else { return };
         self.peers[at].lost_at = Some(now);
         self.lost_shards.push(shard);
-        if self.phase == Phase::Locking && self.peers[at].is_awaited {
-            self.abort(Failure::Interrupted(shard));
+        if matches!(self.phase, Phase::Locking | Phase::Draining) && self.peers[at].is_awaited {
+            self.abort(Failure::Interrupted(shard, self.id));
         } else if self.is_undecided() {
             self.abort(Failure::Unavailable(shard));
         }
@@ -213,17 +226,28 @@ impl Attempt {
         let holds_locks = self.peers.iter().any(|it| it.time_ms.is_some());
         let timeout = match self.phase {
             Phase::Locking | Phase::Preparing if self.retry.is_large => Duration::MAX,
+            Phase::Draining => limits.request_timeout,
             Phase::Locking if !holds_locks => limits.request_timeout,
             // Other requests wait for the shards that have answered.
-            Phase::Locking | Phase::Preparing => {
-                limits.step_timeout * (1 << self.retry.timeouts.min(8))
-            }
+            Phase::Locking | Phase::Preparing => limits.step_timeout + self.retry.extra_time,
             _ => Duration::MAX,
         };
         if now - self.step_at >= timeout {
-            self.abort(Failure::TimedOut);
+            self.time_out(holds_locks, now);
         } else if self.peers.iter().any(|it| it.is_awaited && is_lost(it)) {
             self.phase = Phase::Unknown;
+        }
+    }
+
+    fn time_out(&mut self, holds_locks: bool, now: Instant) {
+        let all_must_wait = self.requests.iter().all(|it| it.shards.len() == self.peers.len());
+        if !(self.phase == Phase::Locking && holds_locks && all_must_wait) {
+            return self.abort(Failure::TimedOut(now - self.started_at));
+        }
+        self.phase = Phase::Draining;
+        for at in self.select(|it| it.is_involved && !it.is_awaited) {
+            self.peers[at].is_involved = false;
+            self.send(at, Kind::Abort(false));
         }
     }
 
@@ -240,6 +264,7 @@ impl Attempt {
             self.step_at = now;
             match (&self.phase, self.plan.home) {
                 (Phase::Locking, _) => self.lock_or_compute(),
+                (Phase::Draining, _) => self.abort(Failure::TimedOut(now - self.started_at)),
                 (Phase::Preparing, Some(home)) => {
                     self.phase = Phase::Deciding;
                     let others = self.plan.shards.iter().enumerate();
@@ -303,6 +328,7 @@ impl Attempt {
             acl_version: first.options.acl_version,
             writes: first.writes(),
             no_touch: first.options.no_touch,
+            extra_time_ms: self.retry.extra_time.as_millis().try_into().unwrap_or(u32::MAX),
             watcher: client_if(first.options.watched.contains(&shard.id)),
             tracker: client_if(first.options.is_tracked),
             noloop_client: client_if(first.options.noloop),
@@ -381,9 +407,11 @@ impl Attempt {
     }
 }
 
-fn failure_of(shard: ShardId, reply: &StepReply) -> Failure {
+fn failure_of(shard: ShardId, reply: &StepReply, elapsed: Duration) -> Failure {
     match (reply.status(), &reply.data) {
         (Status::Conflict, _) => Failure::Conflict,
+        (Status::Revoked, _) => Failure::TimedOut(elapsed),
+        (Status::Paused, _) => Failure::Paused(shard),
         (Status::Expired, _) => Failure::Expired,
         (Status::WatchFailed, _) => Failure::WatchFailed,
         (Status::TooLarge, _) => Failure::TooLarge,

@@ -42,7 +42,7 @@ const PROTECTED_MAX: usize = 16;
 /// The current configuration and memory of the gateway.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// How long a transaction that holds locks waits for a shard. It doubles with each timeout.
+    /// How long a first attempt that holds locks waits for a shard.
     pub step_timeout: Duration,
     /// `standalone-timeout`.
     pub request_timeout: Duration,
@@ -66,12 +66,12 @@ pub enum Outcome {
     /// The blocking command has found nothing, and awaits an [`Output::Wake`]. Later attempts use
     /// the given command, if there is one.
     Blocked(Option<Vec<u8>>),
-    /// Submit it again after a pause. `has_reads` tells whether a leader was lost while it had the
-    /// reads, which may have caused that.
-    Unavailable {
-        shard: ShardId,
-        has_reads: bool,
-    },
+    /// Submit it again after a delay.
+    Unavailable(ShardId),
+    /// Like [`Outcome::Unavailable`], but the wait has no time limit.
+    Paused(ShardId),
+    /// Like [`Outcome::Unavailable`], unless its reads have stopped the leader.
+    Interrupted(Interruption),
     /// It was canceled, or it is divisible and must be divided.
     Returned,
     /// A watched key has changed, or a condition does not hold.
@@ -79,6 +79,15 @@ pub enum Outcome {
     TooLarge,
     TimedOut,
     Rejected(CommandError),
+}
+
+/// The loss of a leader that had the reads of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Interruption {
+    pub shard: ShardId,
+    pub id: TransactionId,
+    /// The transaction also had the reads of other clients.
+    pub was_merged: bool,
 }
 
 /// An action that the caller must perform.
@@ -155,6 +164,8 @@ pub struct Coordinator {
     should_schedule: bool,
     running: BTreeMap<TransactionId, Attempt>,
     waiters: Waiters,
+    /// The clients whose requests are canceled if they are slow.
+    leaving: BTreeSet<ClientId>,
     next_tick: Option<Instant>,
     outputs: VecDeque<Output>,
     task: Option<Waker>,
@@ -196,6 +207,11 @@ impl Coordinator {
         });
     }
 
+    /// Like [`Coordinator::cancel`], once the request has taken longer than the step timeout.
+    pub fn cancel_if_slow(&mut self, client: ClientId) {
+        self.leaving.insert(client);
+    }
+
     /// Forgets that the client is blocked. It gets an [`Output::Wake`].
     pub fn stop_waiting(&mut self, client: ClientId) {
         self.waiters.remove(client, &mut self.outputs);
@@ -232,7 +248,7 @@ impl Coordinator {
     pub fn on_stream_lost(&mut self, shard: ShardId, now: Instant) {
         self.outputs.retain(|it| !matches!(it, Output::Send(to, ..) if *to == shard));
         self.update_all(|attempt| attempt.on_stream_lost(shard, now));
-        let unavailable = || Outcome::Unavailable { shard, has_reads: false };
+        let unavailable = || Outcome::Unavailable(shard);
         self.dequeue(|request| request.shards.contains(&shard).then(unavailable));
         self.on_key_changed(None);
     }
@@ -289,6 +305,11 @@ impl Coordinator {
 
     fn tick(&mut self, limits: &Limits, now: Instant) {
         self.update_all(|attempt| attempt.check_timeouts(limits, now));
+        let requests = self.running.values().flat_map(|it| &it.requests).chain(&self.queue);
+        let overdue =
+            requests.filter(|it| it.submitted_at.is_some_and(|at| now - at >= limits.step_timeout));
+        let clients = overdue.map(|it| it.options.client).filter(|it| self.leaving.remove(it));
+        clients.collect::<Vec<_>>().into_iter().for_each(|client| self.cancel(client));
         let slow = self.running.values().filter(|it| now - it.started_at >= TICK_INTERVAL);
         let shards: BTreeSet<_> = slow.flat_map(|it| &it.plan.shards).map(|it| it.id).collect();
         self.outputs
@@ -379,7 +400,7 @@ impl Coordinator {
                         (Some(outcome), _) => self.finish(request, outcome),
                         // Its watched keys and its proxy were on that stream.
                         (None, Some(&shard)) => {
-                            self.finish(request, Outcome::Unavailable { shard, has_reads: false });
+                            self.finish(request, Outcome::Unavailable(shard));
                         }
                         (None, _) => self.queue.push_front(request),
                     }
@@ -407,11 +428,12 @@ impl Coordinator {
     fn finish(&mut self, request: Request, outcome: Outcome) {
         let (client, is_blocked) = (request.options.client, matches!(outcome, Outcome::Blocked(_)));
         let outcome = match outcome {
-            Outcome::Unavailable { .. } | Outcome::TooLarge if request.options.is_divisible => {
+            Outcome::Unavailable(_) | Outcome::TooLarge if request.options.is_divisible => {
                 Outcome::Returned
             }
             outcome => outcome,
         };
+        self.leaving.remove(&client);
         self.outputs.push_back(Output::Finished(Box::new(request), outcome));
         if is_blocked {
             self.waiters.park(client, &mut self.outputs);
@@ -446,16 +468,17 @@ fn after_failure(request: &mut Request, failure: &Failure, was_merged: bool) -> 
         Failure::Canceled => {}
         Failure::Conflict => (retry.waits, request.has_waited) = (true, true),
         Failure::Expired => retry.is_exclusive = true,
-        Failure::Interrupted(shard) if request.shards.contains(shard) => {
-            return Some(Outcome::Unavailable { shard: *shard, has_reads: true });
+        &Failure::Interrupted(shard, id) if request.shards.contains(&shard) => {
+            return Some(Outcome::Interrupted(Interruption { shard, id, was_merged }));
         }
+        Failure::TimedOut(elapsed) => (retry.is_alone, retry.extra_time) = (true, 2 * *elapsed),
         _ if was_merged => retry.is_alone = true,
         _ if request.options.is_divisible => return Some(Outcome::Returned),
-        Failure::TimedOut => (retry.is_alone, retry.timeouts) = (true, retry.timeouts + 1),
+        Failure::Paused(shard) => return Some(Outcome::Paused(*shard)),
         Failure::TooLarge if !retry.is_large => (retry.is_alone, retry.is_large) = (true, true),
         Failure::TooLarge => return Some(Outcome::TooLarge),
-        Failure::Unavailable(shard) | Failure::Interrupted(shard) => {
-            return Some(Outcome::Unavailable { shard: *shard, has_reads: false });
+        Failure::Unavailable(shard) | Failure::Interrupted(shard, _) => {
+            return Some(Outcome::Unavailable(*shard));
         }
         Failure::WatchFailed => return Some(Outcome::WatchFailed),
         Failure::Rejected(error) => return Some(Outcome::Rejected(request.error_reply(error))),

@@ -53,7 +53,8 @@ pub(super) struct Retry {
     pub(super) is_alone: bool,
     /// It needs more memory than a merged transaction may use.
     pub(super) is_large: bool,
-    pub(super) timeouts: u32,
+    /// Extends the timeouts of its steps and grants.
+    pub(super) extra_time: Duration,
 }
 
 pub(super) struct Key {

@@ -23,7 +23,7 @@ use crate::apply::engine::{Engine, EntryApplier, ReadParams};
 use crate::apply::sessions::{REPLY_BYTES_MAX, RequestId, SessionChange};
 use crate::command::Run;
 use crate::command::effects::Effect;
-use crate::error::{REPLY_TOO_LARGE, SYNTAX};
+use crate::error::{OUT_OF_MEMORY, REPLY_TOO_LARGE, SYNTAX};
 
 /// Identifies one attempt of a transaction in the whole cluster. Unlike the ID of a client, it has
 /// its highest bit set.
@@ -139,7 +139,14 @@ impl EntryApplier<'_> {
                 ReadParams { db, now_ms: 0, expiry_cutoff_ms: 0, seed, updates_access: false };
             let result = match self.engine.resolve(&args).map(|it| (it, it.run)) {
                 Some((command, Run::Write(_))) => self.run(db, command, args, &mut reply),
-                Some((command, Run::Read(_))) => self.read(params, command, args, &mut reply),
+                Some((command, Run::Read(_))) => match self.read(params, command, args, &mut reply)
+                {
+                    // The leader has more working memory, and may have another reply.
+                    Err(error) if error == OUT_OF_MEMORY && limit == REPLY_BYTES_MAX => {
+                        Err(REPLY_TOO_LARGE)
+                    }
+                    result => result,
+                },
                 _ => return reply.error(SYNTAX.as_str()),
             };
             if reply.is_truncated() || result == Err(REPLY_TOO_LARGE) {

@@ -20,6 +20,7 @@ use quoris_proto::forwarding::unblock::Reason;
 use quoris_resp::Protocol;
 use quoris_shard_api::UnblockReason;
 use quoris_topology::ShardId;
+use quoris_transactions::coordinator::Interruption;
 use quoris_types::size_class;
 use tokio::time::Instant;
 
@@ -88,6 +89,7 @@ struct RemoteProxy {
 
 /// The state that is reset for each pipeline.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Pipeline {
     commands: Bytes,
     protocol: Protocol,
@@ -112,7 +114,9 @@ struct Pipeline {
     /// How often the limit on the units of a transaction across shards is halved.
     divisions: u32,
     /// The shard whose stream has ended while its leader had the reads of such a transaction.
-    interrupted: Option<ShardId>,
+    interrupted: Option<Interruption>,
+    /// It has waited for too long. Its remaining units run only if they need not wait.
+    has_timed_out: bool,
     /// A [`Failure`] has been delivered.
     has_failed: bool,
 }
@@ -215,6 +219,7 @@ impl Client {
             }
             match self.phase {
                 Phase::Postponed | Phase::Parked => break,
+                Phase::Held(_) if self.pipeline.has_timed_out => self.abandon_sent_units(forwarder),
                 Phase::Held(_) if self.pipeline.generation == forwarder.generation => break,
                 _ if env.is_output_full() => {
                     (self.phase, self.pipeline.is_blocked) = (Phase::Throttled, false);
@@ -282,14 +287,19 @@ impl Client {
         }
     }
 
-    /// Lets a held client try again, or fails its units and returns true if it has been held for
-    /// `timeout`.
+    /// Lets a held client try again, or fails its held units and returns true if it has been held
+    /// for `timeout`.
     pub fn retry(&mut self, forwarder: &mut Forwarder, now: Instant, timeout: Duration) -> bool {
         // A leader may still execute a request on a current stream.
         let has_timed_out = self.requests.iter().all(|it| it.is_in_doubt)
             && self.pipeline.held_since.is_some_and(|since| now - since >= timeout);
         if has_timed_out {
-            self.time_out(forwarder);
+            (self.pipeline.has_timed_out, self.pipeline.held_since) = (true, None);
+            if self.pipeline.interrupted.take().is_some() {
+                // The units of a transaction need not all depend on the shard.
+                self.units.iter_mut().skip(1).for_each(|unit| unit.is_sent = false);
+            }
+            self.abandon_sent_units(forwarder);
         } else if matches!(self.phase, Phase::Held(shard) if forwarder.stream(shard).is_some()) {
             self.phase = Phase::Ready;
         }
@@ -298,9 +308,15 @@ impl Client {
 
     /// Fails all units, and abandons the requests in doubt.
     fn time_out(&mut self, forwarder: &mut Forwarder) {
+        self.abandon_sent_units(forwarder);
+        self.units.iter_mut().for_each(|unit| unit.fail(Failure::NotExecuted));
+    }
+
+    /// Like [`Client::time_out`], but the units for other shards remain.
+    fn abandon_sent_units(&mut self, forwarder: &mut Forwarder) {
         let may_have_run = self.is_in_flight() || self.has_executed_part();
-        for unit in &mut self.units {
-            let is_unknown = may_have_run && unit.is_sent && unit.kind.writes();
+        for unit in self.units.iter_mut().filter(|unit| unit.is_sent) {
+            let is_unknown = may_have_run && unit.kind.writes();
             forwarder.has_unfenced_write |= is_unknown
                 && self.requests.iter().any(|it| it.is_in_doubt && it.shard == forwarder.own_shard);
             unit.fail(if is_unknown { Failure::OutcomeUnknown } else { Failure::NotExecuted });
@@ -346,9 +362,13 @@ impl Client {
         }
         if self.phase == Phase::Parked {
             forwarder.coordinator.stop_waiting(self.id);
-        } else if self.is_submitted && self.pipeline.is_blocked && reason != UnblockReason::Timeout
-        {
-            forwarder.coordinator.cancel(self.id);
+        } else if self.is_submitted && reason != UnblockReason::Timeout {
+            if self.pipeline.is_blocked {
+                forwarder.coordinator.cancel(self.id);
+            } else {
+                // A client that has closed only its side still gets an element that is there.
+                forwarder.coordinator.cancel_if_slow(self.id);
+            }
         }
         self.pipeline.unblock.get_or_insert(reason);
         true

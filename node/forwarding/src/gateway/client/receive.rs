@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use quoris_engine::CommandError;
-use quoris_engine::sessions::SMALL_REPLY_BYTES;
+use quoris_engine::sessions::{RequestId, SMALL_REPLY_BYTES};
+use quoris_engine::transactions::request_id;
 use quoris_proto::forwarding::leader_message::Body;
 use quoris_proto::forwarding::{self as wire, gateway_message};
 use quoris_resp::{Writer, split_reply};
@@ -48,6 +49,7 @@ impl Client {
             self.units[0].range = 0..rewritten.len();
         }
         (self.pipeline.held_since, self.pipeline.is_blocked) = (None, true);
+        self.pipeline.has_timed_out = false;
     }
 
     fn on_response(&mut self, forwarder: &mut Forwarder, shard: ShardId, response: wire::Response) {
@@ -153,12 +155,12 @@ impl Client {
     }
 
     /// Settles the request in doubt on the shard that has a new stream. `is_fatal` tells whether a
-    /// leader has reported the request with some number as the cause of a stall or panic.
+    /// leader has reported a request as the cause of a stall or panic.
     pub fn settle(
         &mut self,
         forwarder: &mut Forwarder,
         settlement: &Settlement,
-        is_fatal: impl FnOnce(u64) -> bool,
+        is_fatal: impl Fn(RequestId) -> bool,
     ) {
         let Settlement { shard, ref records, has_leader_failed, is_expired, .. } = *settlement;
         if !is_expired {
@@ -167,11 +169,18 @@ impl Client {
             self.invalidate(&[]);
             self.stop_waiting_for(shard);
         }
-        if self.pipeline.interrupted.take_if(|it| *it == shard).is_some()
-            && has_leader_failed
+        if let Some(it) = self.pipeline.interrupted.take_if(|it| it.shard == shard)
             && !self.is_in_flight()
         {
-            self.on_leader_failed(shard);
+            if is_fatal(request_id(it.id)) {
+                self.fail_sent_units(if it.was_merged {
+                    &Failure::NotExecuted
+                } else {
+                    &Failure::Fatal
+                });
+            } else if has_leader_failed {
+                self.on_leader_failed(shard);
+            }
         }
         let is_settled = |it: &mut Request| it.is_in_doubt && it.shard == settlement.shard;
         let Some(request) = self.requests.extract_if(.., is_settled).next() else { return };
@@ -189,7 +198,7 @@ impl Client {
             }
             None => {}
         }
-        if is_fatal(request.number) {
+        if is_fatal(RequestId { client: self.id, number: request.number }) {
             self.fail_sent_units(&Failure::Fatal);
         } else if has_leader_failed {
             self.on_leader_failed(shard);

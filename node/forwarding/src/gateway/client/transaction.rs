@@ -143,9 +143,14 @@ impl Client {
                 self.on_blocked(&command.unwrap_or_default());
                 self.phase = Phase::Parked;
             }
-            Outcome::Unavailable { shard, has_reads } => {
-                self.pipeline.interrupted = has_reads.then_some(shard);
+            Outcome::Unavailable(shard) => self.wait_for(shard),
+            Outcome::Paused(shard) => {
+                self.pipeline.held_since = None;
                 self.wait_for(shard);
+            }
+            Outcome::Interrupted(interruption) => {
+                self.pipeline.interrupted = Some(interruption);
+                self.wait_for(interruption.shard);
             }
             Outcome::Returned => self.divide(),
             Outcome::WatchFailed => self.answer_first(Effect::NullArray),

@@ -1,16 +1,18 @@
 //! Answers the participant's questions about the shard.
 
+use quoris_bus::ForwardedId;
 use quoris_engine::error::{DB_OUT_OF_RANGE, OUT_OF_MEMORY, REPLY_TOO_LARGE, SYNTAX};
 use quoris_engine::growth::Estimate;
+use quoris_engine::sessions::RequestId;
 use quoris_engine::spec::Flags;
-use quoris_engine::transactions::{CommandList, PartCommand};
+use quoris_engine::transactions::{CommandList, PartCommand, request_id};
 use quoris_engine::{Engine, ReadParams, Run};
 use quoris_resp::Writer;
 use quoris_shard_api::{Admission, CommandInfo, Frontend, KeyCheck, Leadership as _};
 use quoris_transactions::TransactionId;
 use quoris_transactions::locks::{LockSet, LockedKey, Mode, Target};
 use quoris_transactions::participant::{
-    Checked, Lock, PartRequest, Reading, Replica, Status, StepReply, rejection, reply,
+    Checked, Lock, Origin, PartRequest, Reading, Replica, Status, StepReply, rejection, reply,
 };
 use tokio::time::Instant;
 
@@ -24,6 +26,7 @@ impl<F: Frontend> Replica for Service<F> {
 
     fn read(
         &self,
+        (origin, id): (Origin, TransactionId),
         lock: &Lock,
         locks: &LockSet,
         follows_barrier: bool,
@@ -50,7 +53,16 @@ impl<F: Frontend> Replica for Service<F> {
         if lock.watcher != 0 && watches() == KeyCheck::Failed {
             return Err(reply(Status::WatchFailed));
         }
-        let replies = self.run_reads(&engine, lock, time_ms).ok_or(reply(Status::TooLarge))?;
+        let (outer_request, RequestId { client, number }) =
+            (self.fatal_requests().running(), request_id(id));
+        self.fatal_requests().set_running(Some(ForwardedId {
+            session: origin.session,
+            client,
+            number,
+        }));
+        let replies = self.run_reads(&engine, lock, time_ms);
+        self.fatal_requests().set_running(outer_request);
+        let replies = replies.ok_or(reply(Status::TooLarge))?;
         self.accountant.note_allocation(replies.len());
         Ok(Some(Reading { replies: replies.into(), time_ms, valid_until_ms }))
     }
@@ -156,7 +168,8 @@ impl<F: Frontend> Service<F> {
 
     /// Returns `None` if the replies exceed a limit.
     fn run_reads(&self, engine: &Engine, lock: &Lock, now_ms: u64) -> Option<Vec<u8>> {
-        let limit = self.accountant.output_bytes_max().min(lock.reply_bytes_max as usize);
+        let node_limit = self.accountant.output_bytes_max();
+        let limit = node_limit.min(lock.reply_bytes_max as usize);
         let (mut replies, mut seed) = (Some(Vec::new()), self.shard.cluster().peers.next_seed());
         CommandList::for_each(&lock.reads, |PartCommand { db, protocol, args }| {
             let Some(output) = &mut replies else { return };
@@ -168,8 +181,15 @@ impl<F: Frontend> Service<F> {
             seed = seed.wrapping_add(1);
             let updates_access = !lock.no_touch || command.spec.name == "touch";
             let params = ReadParams { db, now_ms, expiry_cutoff_ms: 0, seed, updates_access };
-            let result = engine.read(params, command, args, &mut reply);
-            if result == Err(REPLY_TOO_LARGE) || reply.is_truncated() {
+            let start = reply.mark();
+            let mut result = engine.read(params, command, args, &mut reply);
+            // The limit also bounds the working memory, which may be much larger than the reply.
+            if result.as_ref().is_err_and(|error| *error != REPLY_TOO_LARGE) {
+                reply.rewind(start);
+                reply = reply.with_limit(node_limit);
+                result = engine.read(params, command, args, &mut reply);
+            }
+            if result == Err(REPLY_TOO_LARGE) || reply.is_truncated() || reply.mark() > limit {
                 replies = None;
             }
         });
