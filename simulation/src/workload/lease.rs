@@ -58,7 +58,8 @@ async fn read(mut context: Context, node: usize) {
     while !context.stop.get() {
         let key = current_key();
         let get = ["GET", &key];
-        let requests = if context.spans_shards && context.rng.percent(70) {
+        // A script in flight would delay the locks until the leader is deposed.
+        let requests = if context.spans_shards {
             vec![vec!["MGET", &key, UNRELATED_KEYS[0], UNRELATED_KEYS[1]]]
         } else if context.rng.percent(20) {
             wrap_in_multi_exec(&[&get])

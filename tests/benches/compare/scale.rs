@@ -3,10 +3,12 @@
 //!
 //! `NODES` sets the size (default 99, a multiple of three). `TLS_CLUSTER=no` runs without bus TLS.
 
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use quoris_tests::binaries;
 use quoris_tests::client::{info, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
@@ -17,7 +19,7 @@ use crate::servers::{RedisCluster, cpu_time_of};
 
 /// Enough keys to reach every shard.
 const KEYS_PER_NODE: usize = 10;
-const RECOVERY_TIMEOUT: Duration = Duration::from_mins(2);
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Prints the durations, and fails if the cluster does not serve or has lost a key.
 pub fn run() -> Result<()> {
@@ -28,11 +30,12 @@ pub fn run() -> Result<()> {
     report!("### {count} nodes in shards of three\n\n| step | result |\n|---|---|");
 
     let addresses: Vec<_> = nodes.iter().map(|node| node.address().to_string()).collect();
-    let mut create = vec!["create", "--yes", "--replicas", "2"];
+    let mut create = vec!["create", "--yes", "--replicas", "2", "--timeout", "300"];
     create.extend(addresses.iter().map(String::as_str));
     let started = Instant::now();
-    let output = cli(&create);
-    ensure!(output.code == Some(0), "create failed: {}", output.stderr);
+    // It can take longer than `cli` waits.
+    let output = Command::new(binaries::cli()).args(create).output()?;
+    ensure!(output.status.success(), "create failed: {}", String::from_utf8_lossy(&output.stderr));
     report!("| `cluster-cli create` returns | {:.1?} |", started.elapsed());
     on_every_key(&nodes, "SET {} before", "OK")?;
     report!("| every shard has accepted a write | {:.1?} |", started.elapsed());

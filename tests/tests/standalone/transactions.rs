@@ -196,8 +196,8 @@ fn a_prepared_part_waits_for_its_home_and_survives_a_restart() {
 fn reads_have_as_much_working_memory_as_on_one_shard() {
     let cluster = start(3, 1, &[]);
     let client = &mut connect(&cluster, 0);
-    let members: String = (0..30_000).map(|it| format!(" {it} {it}")).collect();
-    client.call(&format!("ZADD a{members}; SETRANGE c 999 x"));
+    client.call("EVAL \"for i = 1, 30000 do redis.call('ZADD', KEYS[1], i, i) end\" 1 a");
+    client.call("SETRANGE c 999 x");
     let replies = client.call("MULTI; ZINTERCARD 2 a a; LCS c c LEN; INCR b; EXEC");
     assert!(replies.ends_with("[30000 1000 1]"), "{replies}");
 }
