@@ -27,6 +27,9 @@
 //! waits for one shard after another in the order of their IDs, which cannot deadlock. Each attempt
 //! has a new ID.
 //!
+//! An attempt that waits long for one shard releases its other grants, and asks for them again with
+//! new reads once that shard has answered. A slow shard thus delays no keys of the others.
+//!
 //! # Expiry
 //!
 //! A part executes at the shard time of its grant, and neither expiry nor eviction removes a locked

@@ -113,6 +113,8 @@ struct Transaction {
     state: State,
     /// When its grant was last renewed, or its part was proposed.
     since: Instant,
+    /// It was granted after the last tick. The time of its reads must not count against it.
+    is_new_grant: bool,
 }
 
 impl Transaction {
@@ -171,7 +173,8 @@ impl Participant {
             self.locks.request(Owner::Transaction(id), replica.lock_set(&part.keys), now);
             let (origin, lock) = (Origin::default(), Lock { writes: true, ..Lock::default() });
             let state = State::Logged { reserved_bytes: part.commands.len() as u64 };
-            self.transactions.insert(id, Transaction { origin, lock, state, since: now });
+            self.transactions
+                .insert(id, Transaction { origin, lock, state, since: now, is_new_grant: false });
         }
     }
 
@@ -228,7 +231,8 @@ impl Participant {
             self.subscriptions.entry(*key).or_default().insert(origin);
         }
         let (locks, waits) = (replica.lock_set(&lock.keys), lock.waits);
-        let transaction = Transaction { origin, lock, state: State::Requested, since: now };
+        let transaction =
+            Transaction { origin, lock, state: State::Requested, since: now, is_new_grant: false };
         self.transactions.insert(id, transaction);
         match self.locks.request(Owner::Transaction(id), locks, now) {
             Access::Granted => self.grant(id, /* follows_barrier */ false, replica),
@@ -245,11 +249,13 @@ impl Participant {
         replica: &impl Replica,
     ) -> Checked {
         let found = self.transactions.get_mut(&id).zip(self.locks.locks_of(Owner::Transaction(id)));
-        let Some((Transaction { origin, lock, state, .. }, locks)) = found else { return Ok(()) };
+        let Some((Transaction { origin, lock, state, is_new_grant, .. }, locks)) = found else {
+            return Ok(());
+        };
         match replica.read((*origin, id), lock, locks, follows_barrier)? {
             None => self.open.pending.push((*origin, id, Pending::Grant)),
             Some(Reading { replies, time_ms, valid_until_ms }) => {
-                *state = State::Granted { time_ms, valid_until_ms };
+                (*state, *is_new_grant) = (State::Granted { time_ms, valid_until_ms }, true);
                 let granted = StepReply { data: Some(replies), time_ms, ..reply(Status::Granted) };
                 self.outputs.push_back(Output::Reply(*origin, id, granted));
             }
@@ -395,6 +401,9 @@ impl Participant {
     pub fn tick(&mut self, now: Instant, timeout: Duration) {
         self.open.pending.append(&mut self.interrupted);
         self.open.is_due |= !self.open.records.is_empty();
+        for transaction in self.transactions.values_mut().filter(|it| it.is_new_grant) {
+            (transaction.since, transaction.is_new_grant) = (now, false);
+        }
         let extra_time = |it: &Transaction| Duration::from_millis(it.lock.extra_time_ms.into());
         let overdue =
             self.transactions.iter().filter(|(_, it)| now - it.since >= timeout + extra_time(it));

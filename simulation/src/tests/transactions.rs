@@ -113,17 +113,26 @@ fn start_with_a_stalled_shard(clock: &SystemClock) -> (Harness, usize, usize) {
 
 #[test]
 fn attempts_do_not_accumulate_on_a_slow_shard() {
-    let clock = &SystemClock::simulate();
-    let (mut harness, gateway, stalled) = start_with_a_stalled_shard(clock);
-    harness.spawn_admin_task(async move |admin| {
-        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
-        assert_eq!(client.query(&["MSET", "a", "1", "b", "1"]).await.unwrap().as_str(), Some("OK"));
-    });
-    run_for(&mut harness, clock, Duration::from_secs(2));
-    harness.nodes.machine(stalled).thread.set_stalled(false);
-    run_until(&mut harness, clock, Harness::admin_tasks_done);
-    let server = harness.nodes.machine(gateway).running_server().unwrap();
-    assert_eq!(server.gateway.forwarder.borrow().transaction_stats().aborted, 1);
+    for (pause_ms, aborted) in [("0", 0), ("1000", 1)] {
+        let clock = &SystemClock::simulate();
+        let (mut harness, gateway, stalled) = start_with_a_stalled_shard(clock);
+        let other = leader_of(&harness, "a");
+        harness.spawn_admin_task(async move |admin| {
+            admin.send_to(other, &["CLIENT", "PAUSE", pause_ms, "WRITE"]).await.unwrap();
+            let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+            let write = async {
+                sleep(10 * ROUND_TRIP).await;
+                admin.send_to(other, &["SET", "a", "1"]).await
+            };
+            let (reply, _) = tokio::join!(client.query(&["MSETNX", "a", "2", "b", "2"]), write);
+            assert_eq!(reply.unwrap().as_integer(), Some(0), "the later write must overtake it");
+        });
+        run_for(&mut harness, clock, Duration::from_secs(2));
+        harness.nodes.machine(stalled).thread.set_stalled(false);
+        run_until(&mut harness, clock, Harness::admin_tasks_done);
+        let server = harness.nodes.machine(gateway).running_server().unwrap();
+        assert_eq!(server.gateway.forwarder.borrow().transaction_stats().aborted, aborted);
+    }
 }
 
 #[test]

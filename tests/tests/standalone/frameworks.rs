@@ -13,7 +13,7 @@ use quoris_tests::node::Node;
 use quoris_tests::ports::{free_port, free_port_range};
 use quoris_tests::prerequisite::{seaweedfs, skip};
 use quoris_tests::program::{Program, javascript, python};
-use quoris_tests::subprocess::{run, run_command};
+use quoris_tests::subprocess::{cli, run, run_command};
 use quoris_tests::{http, wait};
 use tempfile::TempDir;
 
@@ -137,26 +137,30 @@ fn frameworks_need_no_rule_while_the_cluster_grows_and_nodes_are_killed() {
         (cluster.nodes[0].standalone_address().port(), cluster.nodes[0].address().to_string());
     let names = ["celery", "django", "rq", "sidekiq"];
     let mut programs = Programs::start(&names, ("plain", port), 120);
-    let mut added = [(); 3].map(|()| Node::start_gateway(&ARGUMENTS));
-    for node in &mut added {
-        let address = node.address().to_string();
-        quoris_tests::subprocess::cli(&[
-            "add-shard",
-            &address,
-            "--no-colocate",
-            "--yes",
-            "--node",
-            &seed,
-        ])
-        .success();
+    let mut added = [3, 1, 1]
+        .map(|count| (0..count).map(|_| Node::start_gateway(&ARGUMENTS)).collect::<Vec<_>>());
+    for nodes in &added {
+        let addresses: Vec<_> = nodes.iter().map(|node| node.address().to_string()).collect();
+        let mut arguments = vec!["add-shard", "--no-colocate", "--yes", "--node", &seed];
+        arguments.extend(addresses.iter().map(String::as_str));
+        cli(&arguments).success();
         programs.wait_for_progress();
+    }
+    // The leader is among them.
+    for node in &mut added[0] {
+        node.kill();
+        programs.wait_for_progress();
+        node.restart();
+        wait::until("the cluster is healthy", || {
+            (cli(&["check", &seed]).code == Some(0)).then_some(())
+        });
     }
     for (name, summary) in programs.stop() {
         assert_eq!(summary, "0 errors, 0 repeated", "{name}");
     }
     // Without replicas a shard is down until its node has restarted, so jobs may time out.
     let mut programs = Programs::start(&names, ("plain", port), 5);
-    for node in added.iter_mut().chain(&mut cluster.nodes) {
+    for node in added[1..].iter_mut().flatten().chain(&mut cluster.nodes) {
         node.kill();
         node.restart();
         programs.wait_for_progress();

@@ -43,9 +43,9 @@ pub(super) enum Failure {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Locking,
-    /// A lock request has timed out, and the other locks are released. Its reply is still awaited,
-    /// because another attempt would only queue behind it and repeat its reads.
-    Draining,
+    /// A shard has refused its locks. The other replies are still awaited, because the reads of
+    /// repeated attempts would otherwise accumulate on a slow shard.
+    Draining(Failure),
     /// A [`CopyJob`](super::CopyJob) is running.
     Computing,
     Preparing,
@@ -69,6 +69,8 @@ struct Peer {
     lost_at: Option<Instant>,
     /// The time of its grant.
     time_ms: Option<u64>,
+    /// Its lock request, once that has been sent.
+    lock: Option<Lock>,
     part: Bytes,
     /// An entry that is not before the one that has executed its part.
     log_index: Option<u64>,
@@ -87,6 +89,8 @@ pub(super) struct Attempt {
     pub(super) lost_shards: Vec<ShardId>,
     /// Indexed like the shards of the plan.
     peers: Vec<Peer>,
+    /// It has released grants while it waited for a slow shard, and asks for them again afterwards.
+    has_released: bool,
     causal_time_ms: u64,
     reply_bytes_max: usize,
     pub(super) outputs: VecDeque<Output>,
@@ -126,6 +130,7 @@ impl Attempt {
             step_at: now,
             lost_shards: Vec::new(),
             peers: shards.iter().map(|_| Peer::default()).collect(),
+            has_released: false,
             causal_time_ms: 0,
             reply_bytes_max,
             outputs: VecDeque::new(),
@@ -140,7 +145,10 @@ impl Attempt {
 
     /// Whether the decision has not been sent, so that the coordinator may abort on its own.
     fn is_undecided(&self) -> bool {
-        matches!(self.phase, Phase::Locking | Phase::Draining | Phase::Computing | Phase::Preparing)
+        matches!(
+            self.phase,
+            Phase::Locking | Phase::Draining(_) | Phase::Computing | Phase::Preparing
+        )
     }
 
     /// Whether the next stream to `shard` must keep the replies of its part.
@@ -165,11 +173,21 @@ impl Attempt {
                 peer.time_ms = Some(reply.time_ms);
                 self.plan.shards[at].reads.replies = reply.data.unwrap_or_default();
             }
+            (Phase::Locking, _) if self.all_need_all_shards() => {
+                // Releasing grants has not worked, so the next attempt keeps them for longer.
+                let needs_time = self.has_released && status == Status::Conflict;
+                self.phase = Phase::Draining(if needs_time {
+                    Failure::TimedOut(elapsed)
+                } else {
+                    failure_of(shard, &reply, elapsed)
+                });
+                self.release_grants();
+            }
+            (Phase::Draining(_), _) => self.release_grants(),
             (Phase::Preparing, Status::Prepared | Status::Unlocked)
-            | (Phase::Draining, Status::Granted)
             | (Phase::Aborting(_), Status::Aborted) => {}
             (Phase::Deciding | Phase::Committing, Status::Executed) => {
-                peer.log_index = Some(reply.log_index);
+                self.peers[at].log_index = Some(reply.log_index);
                 self.plan.shards[at].part.replies = reply.data.unwrap_or_default();
             }
             // The entry was lost.
@@ -200,7 +218,7 @@ impl Attempt {
         let Some(at) = self.index_of(shard) else { return };
         self.peers[at].lost_at = Some(now);
         self.lost_shards.push(shard);
-        if matches!(self.phase, Phase::Locking | Phase::Draining) && self.peers[at].is_awaited {
+        if matches!(self.phase, Phase::Locking | Phase::Draining(_)) && self.peers[at].is_awaited {
             self.abort(Failure::Interrupted(shard, self.id));
         } else if self.is_undecided() {
             self.abort(Failure::Unavailable(shard));
@@ -226,7 +244,7 @@ impl Attempt {
         let holds_locks = self.peers.iter().any(|it| it.time_ms.is_some());
         let timeout = match self.phase {
             Phase::Locking | Phase::Preparing if self.retry.is_large => Duration::MAX,
-            Phase::Draining => limits.request_timeout,
+            Phase::Draining(_) => limits.request_timeout,
             Phase::Locking if !holds_locks => limits.request_timeout,
             // Other requests wait for the shards that have answered.
             Phase::Locking | Phase::Preparing => limits.step_timeout + self.retry.extra_time,
@@ -240,13 +258,22 @@ impl Attempt {
     }
 
     fn time_out(&mut self, holds_locks: bool, now: Instant) {
-        let all_must_wait = self.requests.iter().all(|it| it.shards.len() == self.peers.len());
-        if !(self.phase == Phase::Locking && holds_locks && all_must_wait) {
-            return self.abort(Failure::TimedOut(now - self.started_at));
+        if self.phase == Phase::Locking && holds_locks && self.all_need_all_shards() {
+            self.has_released = true;
+            self.release_grants();
+        } else {
+            self.abort(Failure::TimedOut(now - self.started_at));
         }
-        self.phase = Phase::Draining;
+    }
+
+    /// Whether no request could avoid a slow shard by running alone.
+    fn all_need_all_shards(&self) -> bool {
+        self.requests.iter().all(|it| it.shards.len() == self.peers.len())
+    }
+
+    fn release_grants(&mut self) {
         for at in self.select(|it| it.is_involved && !it.is_awaited) {
-            self.peers[at].is_involved = false;
+            (self.peers[at].is_involved, self.peers[at].time_ms) = (false, None);
             self.send(at, Kind::Abort(false));
         }
     }
@@ -263,8 +290,8 @@ impl Attempt {
         while self.peers.iter().all(|it| !it.is_awaited) {
             self.step_at = now;
             match (&self.phase, self.plan.home) {
-                (Phase::Locking, _) => self.lock_or_compute(),
-                (Phase::Draining, _) => self.abort(Failure::TimedOut(now - self.started_at)),
+                (Phase::Locking, _) => self.lock_or_compute(now),
+                (Phase::Draining(failure), _) => self.abort(failure.clone()),
                 (Phase::Preparing, Some(home)) => {
                     self.phase = Phase::Deciding;
                     let others = self.plan.shards.iter().enumerate();
@@ -285,7 +312,11 @@ impl Attempt {
         }
     }
 
-    fn lock_or_compute(&mut self) {
+    fn lock_or_compute(&mut self, now: Instant) {
+        if self.has_released {
+            // Waiting out of order could deadlock, and two slow shards must not take turns.
+            (self.retry.waits, self.retry.extra_time) = (false, 2 * (now - self.started_at));
+        }
         let read_bytes: usize = self.plan.shards.iter().map(|it| it.reads.replies.len()).sum();
         // One shard at a time also keeps the sum of large replies within the limit.
         let (waits, unlocked) =
@@ -293,7 +324,8 @@ impl Attempt {
         let used_bytes = if self.retry.is_large { read_bytes } else { 0 };
         for &at in unlocked.iter().take(if waits { 1 } else { usize::MAX }) {
             let reply_bytes_max = self.reply_bytes_max.saturating_sub(used_bytes) as u64;
-            let lock = Lock { waits, reply_bytes_max, ..self.lock(at) };
+            let lock = self.peers[at].lock.take().unwrap_or_else(|| self.lock(at));
+            let lock = self.peers[at].lock.insert(Lock { waits, reply_bytes_max, ..lock }).clone();
             self.request(at, Kind::Lock(lock));
         }
         if !unlocked.is_empty() {
