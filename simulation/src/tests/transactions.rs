@@ -15,7 +15,7 @@ use crate::profile::ClusterSpec;
 use crate::system_clock::SystemClock;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
-/// Those of a transaction that writes on two shards, including the replication of its entries.
+/// The number of round trips of a write on two shards, including replication.
 const ROUND_TRIPS: u32 = 7;
 
 fn leader_of(harness: &Harness, key: &str) -> usize {
