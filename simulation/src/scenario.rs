@@ -9,7 +9,7 @@ use quoris_consensus::Role;
 
 use crate::faults::{self, Fault, ScheduledFault, migrations, upgrades};
 use crate::harness::Harness;
-use crate::history::{History, Operation};
+use crate::history::{Completion, History, Operation};
 use crate::invariants::follower_catch_up::FollowerCatchUp;
 use crate::invariants::slot_ownership::SlotOwnership;
 use crate::invariants::{cluster_version, liveness, redis_replication, replica_equality, restore};
@@ -254,7 +254,7 @@ impl Run<'_> {
             invariants::settings_convergence::holds(&run.harness.nodes)
         })?;
         self.start_final_reads();
-        self.step_until("the final reads have completed", |run| run.running_clients.get() == 0)?;
+        self.wait_for_final_reads()?;
         if let Some((master, replica)) = self.harness.redis_link.take() {
             let trace = self.harness.trace.clone();
             self.complete("the Redis replica equals its master", async move {
@@ -392,6 +392,30 @@ impl Run<'_> {
             let context = self.new_client_context(reader);
             self.harness.spawn_client(self.workloads[index].run_final_reads(context));
         }
+    }
+
+    /// The timeout restarts while elements are popped. Each move across shards takes three commits,
+    /// so a long list drains slowly.
+    fn wait_for_final_reads(&mut self) -> Result<(), String> {
+        let popped = |run: &Self| {
+            let operations = run.history.operations();
+            operations
+                .iter()
+                .filter(|it| matches!(it.completion, Completion::Popped(Some(_))))
+                .count()
+        };
+        let is_done = |run: &Self| run.running_clients.get() == 0;
+        while !is_done(self) {
+            let (before, check_at) = (popped(self), self.harness.sim.elapsed() + STEP_TIMEOUT / 2);
+            let description = "the final reads have completed";
+            self.step_until(description, |run| {
+                is_done(run) || run.harness.sim.elapsed() >= check_at
+            })?;
+            if popped(self) == before {
+                return self.step_until(description, is_done);
+            }
+        }
+        Ok(())
     }
 
     /// Compares the replicas with each other, the topology, the backups and the archive.
