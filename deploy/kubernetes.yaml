@@ -15,7 +15,7 @@ metadata:
   labels:
     app.kubernetes.io/name: quoris
     app.kubernetes.io/instance: "quoris"
-    app.kubernetes.io/version: "0.1.0-rc.1"
+    app.kubernetes.io/version: "0.1.0-rc.2"
     app.kubernetes.io/managed-by: Helm
 spec:
   podSelector:
@@ -62,7 +62,7 @@ metadata:
   labels:
     app.kubernetes.io/name: quoris
     app.kubernetes.io/instance: "quoris"
-    app.kubernetes.io/version: "0.1.0-rc.1"
+    app.kubernetes.io/version: "0.1.0-rc.2"
     app.kubernetes.io/managed-by: Helm
 spec:
   # A shard with three replicas tolerates one unavailable node.
@@ -80,7 +80,7 @@ metadata:
   labels:
     app.kubernetes.io/name: quoris
     app.kubernetes.io/instance: "quoris"
-    app.kubernetes.io/version: "0.1.0-rc.1"
+    app.kubernetes.io/version: "0.1.0-rc.2"
     app.kubernetes.io/managed-by: Helm
 data:
   quoris.conf: |
@@ -104,7 +104,7 @@ metadata:
   labels:
     app.kubernetes.io/name: quoris
     app.kubernetes.io/instance: "quoris"
-    app.kubernetes.io/version: "0.1.0-rc.1"
+    app.kubernetes.io/version: "0.1.0-rc.2"
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/component: pods
 spec:
@@ -132,7 +132,7 @@ metadata:
   labels:
     app.kubernetes.io/name: quoris
     app.kubernetes.io/instance: "quoris"
-    app.kubernetes.io/version: "0.1.0-rc.1"
+    app.kubernetes.io/version: "0.1.0-rc.2"
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/component: clients
 spec:
@@ -153,7 +153,7 @@ metadata:
   labels:
     app.kubernetes.io/name: quoris
     app.kubernetes.io/instance: "quoris"
-    app.kubernetes.io/version: "0.1.0-rc.1"
+    app.kubernetes.io/version: "0.1.0-rc.2"
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/component: standalone
 spec:
@@ -174,7 +174,7 @@ metadata:
   labels:
     app.kubernetes.io/name: quoris
     app.kubernetes.io/instance: "quoris"
-    app.kubernetes.io/version: "0.1.0-rc.1"
+    app.kubernetes.io/version: "0.1.0-rc.2"
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 1
@@ -202,7 +202,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operate
-          image: "quoris:0.1.0-rc.1"
+          image: "quoris:0.1.0-rc.2"
           imagePullPolicy: IfNotPresent
           command: [/bin/cluster-cli]
           args:
@@ -246,7 +246,7 @@ metadata:
   labels:
     app.kubernetes.io/name: quoris
     app.kubernetes.io/instance: "quoris"
-    app.kubernetes.io/version: "0.1.0-rc.1"
+    app.kubernetes.io/version: "0.1.0-rc.2"
     app.kubernetes.io/managed-by: Helm
   annotations:
     quoris/nodes: "1"
@@ -268,7 +268,7 @@ spec:
       labels:
         app.kubernetes.io/name: quoris
         app.kubernetes.io/instance: "quoris"
-        app.kubernetes.io/version: "0.1.0-rc.1"
+        app.kubernetes.io/version: "0.1.0-rc.2"
         app.kubernetes.io/managed-by: Helm
       annotations:
         checksum/config: b72ad8e22a52595af7fcf8acef9a29879847ad41b25aeaf97703a8b91f688be0
@@ -302,7 +302,7 @@ spec:
               app.kubernetes.io/instance: "quoris"
       containers:
         - name: node
-          image: "quoris:0.1.0-rc.1"
+          image: "quoris:0.1.0-rc.2"
           imagePullPolicy: IfNotPresent
           args:
             - /etc/quoris/quoris.conf
