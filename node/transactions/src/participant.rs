@@ -24,6 +24,10 @@ use crate::{ClientId, TransactionId};
 /// them.
 pub const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A part waits this long for memory that other writes have reserved. Without a limit, two homes
+/// could each wait for a part whose decision the other has yet to log.
+const RESERVATION_WAIT_MAX: Duration = Duration::from_millis(200);
+
 /// Further parts wait for the next entry.
 const ENTRY_BYTES_MAX: usize = 16 << 20;
 
@@ -67,8 +71,14 @@ pub trait Replica {
     fn applied_time_ms(&self) -> u64;
 
     /// Returns the memory to reserve for a part, or `None` if it may fit after the proposals in
-    /// flight. Other parts have `reserved_bytes`.
-    fn admit(&self, lock: &Lock, part: &PartRequest, reserved_bytes: u64) -> Checked<Option<u64>>;
+    /// flight. Other parts have `reserved_bytes`. One that `is_overdue` waits for no reservation.
+    fn admit(
+        &self,
+        lock: &Lock,
+        part: &PartRequest,
+        reserved_bytes: u64,
+        is_overdue: bool,
+    ) -> Checked<Option<u64>>;
 
     /// Whether the part is prepared, executed or neither, in the applied state.
     fn outcome(&self, session: u64, id: TransactionId) -> StepReply;
@@ -127,8 +137,14 @@ impl Transaction {
 enum Pending {
     Grant,
     Unlocked,
-    Part { part: PartRequest, is_home: bool },
+    Part(UnloggedPart),
     Outcome,
+}
+
+struct UnloggedPart {
+    part: PartRequest,
+    is_home: bool,
+    received_at: Instant,
 }
 
 /// The next log entry.
@@ -188,12 +204,15 @@ impl Participant {
         now: Instant,
     ) {
         self.open.causal_time_ms = self.open.causal_time_ms.max(step.causal_time_ms);
+        let unlogged = |part, is_home| UnloggedPart { part, is_home, received_at: now };
         let result = match (step.kind, refusal) {
             (Some(Kind::Lock(_) | Kind::Prepare(_) | Kind::Decide(_)), Some(it)) => Err(it),
             (Some(Kind::Lock(lock)), _) => self.lock(origin, id, lock, replica, now),
             (Some(Kind::Unlock(_)), _) => self.unlock(origin, id, replica, now),
-            (Some(Kind::Prepare(part)), _) => self.log_part(id, part, false, replica, now),
-            (Some(Kind::Decide(part)), _) => self.log_part(id, part, true, replica, now),
+            (Some(Kind::Prepare(part)), _) => {
+                self.log_part(id, unlogged(part, false), replica, now)
+            }
+            (Some(Kind::Decide(part)), _) => self.log_part(id, unlogged(part, true), replica, now),
             (Some(Kind::Commit(_)), _) => return self.log(origin, id, Record::Commit(id)),
             (Some(Kind::Abort(needs_reply)), _) => {
                 self.revoke(id, now);
@@ -295,17 +314,18 @@ impl Participant {
     fn log_part(
         &mut self,
         id: TransactionId,
-        part: PartRequest,
-        is_home: bool,
+        unlogged: UnloggedPart,
         replica: &impl Replica,
         now: Instant,
     ) -> Checked {
         let (time_ms, reserved_bytes) = (self.validate(id, replica)?, self.reserved_bytes());
         let transaction = self.transactions.get_mut(&id).expect("it has a grant");
         let (origin, has_room) = (transaction.origin, self.open.records.len() < ENTRY_BYTES_MAX);
-        let admitted = replica.admit(&transaction.lock, &part, reserved_bytes)?;
+        let UnloggedPart { ref part, is_home, received_at } = unlogged;
+        let is_overdue = now - received_at >= RESERVATION_WAIT_MAX;
+        let admitted = replica.admit(&transaction.lock, part, reserved_bytes, is_overdue)?;
         let Some(reserved_bytes) = admitted.filter(|_| has_room) else {
-            self.open.pending.push((origin, id, Pending::Part { part, is_home }));
+            self.open.pending.push((origin, id, Pending::Part(unlogged)));
             return Ok(());
         };
         (transaction.state, transaction.since) = (State::Logged { reserved_bytes }, now);
@@ -370,9 +390,9 @@ impl Participant {
         for (origin, id, pending) in entry.pending {
             let answer = match pending {
                 Pending::Grant => self.grant(id, /* follows_barrier */ true, replica).err(),
-                Pending::Part { part, is_home } => {
+                Pending::Part(part) => {
                     self.open.causal_time_ms = self.open.causal_time_ms.max(entry.causal_time_ms);
-                    self.log_part(id, part, is_home, replica, now).err()
+                    self.log_part(id, part, replica, now).err()
                 }
                 Pending::Unlocked => Some(reply(Status::Unlocked)),
                 Pending::Outcome => Some(replica.outcome(origin.session, id)),

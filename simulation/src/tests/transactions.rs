@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_topology::Slot;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{run_for, run_until, set_bus_latency, start_cluster};
 use crate::client::connect_to_gateway;
@@ -100,15 +100,118 @@ fn deposed_leaders_serve_no_reads() {
     run_until(harness, clock, Harness::admin_tasks_done);
 }
 
-/// Starts three shards, and stalls that of `b`. Returns the gateway and the stalled node.
-fn start_with_a_stalled_shard(clock: &SystemClock) -> (Harness, usize, usize) {
+/// Starts three shards of one node. Returns the gateway, which holds `c`, and the node of `b`.
+fn start_three_shards(clock: &SystemClock) -> (Harness, usize, usize) {
     let mut harness =
         start_cluster(ClusterSpec { shards: 3, nodes_per_shard: 1, ..ClusterSpec::ONE_SHARD });
     run_until(&mut harness, clock, Harness::admin_tasks_done);
     run_for(&mut harness, clock, Duration::from_secs(2));
-    let [gateway, stalled] = ["c", "b"].map(|key| leader_of(&harness, key));
+    let [gateway, node] = ["c", "b"].map(|key| leader_of(&harness, key));
+    (harness, gateway, node)
+}
+
+fn start_with_a_stalled_shard(clock: &SystemClock) -> (Harness, usize, usize) {
+    let (harness, gateway, stalled) = start_three_shards(clock);
     harness.nodes.machine(stalled).thread.set_stalled(true);
     (harness, gateway, stalled)
+}
+
+fn aborted_attempts(harness: &Harness, gateway: usize) -> u64 {
+    let server = harness.nodes.machine(gateway).running_server().unwrap();
+    server.gateway.forwarder.borrow().transaction_stats().aborted
+}
+
+#[test]
+fn a_stopped_shard_fails_only_its_commands_of_a_pipeline() {
+    assert_pipeline_survives("10000", |it, node| it.nodes.kill(&mut it.sim, node));
+}
+
+#[test]
+fn a_silent_shard_fails_only_its_commands_of_a_pipeline() {
+    // The gateway gives up after, or before, its stream has timed out.
+    for timeout_ms in ["10000", "2000"] {
+        assert_pipeline_survives(timeout_ms, |it, node| set_isolated(it, &[node], true));
+    }
+}
+
+fn assert_pipeline_survives(timeout_ms: &'static str, stop: fn(&mut Harness, usize)) {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, stopped) = start_three_shards(clock);
+    harness.send_to(gateway, &["CONFIG", "SET", "standalone-timeout", timeout_ms]);
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+    stop(&mut harness, stopped);
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        let pipeline = "INCR a\r\nINCR b\r\nINCR c\r\nMGET a b\r\n".repeat(4);
+        for (index, reply) in
+            client.pipeline(pipeline.as_bytes(), 16).await.unwrap().iter().enumerate()
+        {
+            if index % 2 == 1 {
+                let error = reply.as_error().unwrap();
+                assert!(error.starts_with("TRYAGAIN") || error.contains("unknown"), "{error}");
+            } else {
+                assert_eq!(reply.as_integer(), Some(1 + index as i64 / 4), "{reply:?}");
+            }
+        }
+    });
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+}
+
+#[test]
+fn a_pause_outlasts_the_timeout_of_the_gateway() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, paused) = start_three_shards(clock);
+    harness.spawn_admin_task(async move |admin| {
+        admin.send_to(paused, &["CLIENT", "PAUSE", "12000", "WRITE"]).await.unwrap();
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        let reply = client.query(&["MSET", "a", "1", "b", "1"]).await.unwrap();
+        assert_eq!(reply.as_str(), Some("OK"));
+    });
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+}
+
+/// Each home finds its memory reserved by the prepared part of the other transaction.
+#[test]
+fn transactions_do_not_wait_for_each_others_memory_forever() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, _) = start_three_shards(clock);
+    set_bus_latency(&harness, ROUND_TRIP / 2);
+    (0..3).for_each(|node| harness.send_to(node, &["CONFIG", "SET", "maxmemory", "150kb"]));
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+    // With a key on the third shard, the second one is not merged with the first.
+    for (first, second, read) in [("{a}1", "{b}1", "{a}1"), ("{b}2", "{a}2", "c")] {
+        harness.spawn_admin_task(async move |admin| {
+            let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+            let commands = format!(
+                "MULTI\r\nSETRANGE {first} 200000 x\r\nSETRANGE {second} 200000 x\r\n\
+                 EXISTS {read}\r\nEXEC\r\n"
+            );
+            let replies = timeout(Duration::from_secs(2), client.pipeline(commands.as_bytes(), 5));
+            let reply = &replies.await.unwrap().unwrap()[4];
+            assert!(reply.as_error().is_none_or(|error| error.contains("OOM")), "{reply:?}");
+        });
+    }
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+}
+
+/// A gateway renews no grant while it copies or encodes large values.
+#[test]
+fn a_large_request_keeps_its_locks_while_its_gateway_is_busy() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, writer) = start_three_shards(clock);
+    set_bus_latency(&harness, ROUND_TRIP / 2);
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        let reply = client.query(&["MSET", "a", "1", "b", &"x".repeat(2 << 20)]).await.unwrap();
+        assert_eq!(reply.as_str(), Some("OK"));
+    });
+    let server = harness.nodes.machine(writer).running_server().unwrap();
+    run_until(&mut harness, clock, |_| server.gateway.service.state(Instant::now()).has_locks);
+    harness.nodes.machine(gateway).thread.set_stalled(true);
+    run_for(&mut harness, clock, Duration::from_secs(3));
+    harness.nodes.machine(gateway).thread.set_stalled(false);
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+    assert_eq!(aborted_attempts(&harness, gateway), 0);
 }
 
 #[test]
@@ -130,8 +233,7 @@ fn attempts_do_not_accumulate_on_a_slow_shard() {
         run_for(&mut harness, clock, Duration::from_secs(2));
         harness.nodes.machine(stalled).thread.set_stalled(false);
         run_until(&mut harness, clock, Harness::admin_tasks_done);
-        let server = harness.nodes.machine(gateway).running_server().unwrap();
-        assert_eq!(server.gateway.forwarder.borrow().transaction_stats().aborted, aborted);
+        assert_eq!(aborted_attempts(&harness, gateway), aborted);
     }
 }
 

@@ -172,6 +172,34 @@ fn start_on_small_machines(shards: usize) -> Cluster {
     cluster
 }
 
+#[test]
+fn a_transaction_that_exceeds_the_process_limit_writes_nothing() {
+    let cluster = start_on_small_machines(3);
+    let client = &mut super::shards::connect(&cluster, cluster.leader_of("c"));
+    let copies: Vec<_> = (0..32).map(|it| format!("COPY {{b}}renamed {{b}}copy{it}")).collect();
+    for counter in ["{a}counter", "{b}counter"] {
+        let replies = client.call(&format!(
+            "MULTI; INCR {counter}; SETRANGE {{b}}new 4000000 x; RENAME {{b}}new {{b}}renamed; {}; EXEC",
+            copies.join("; ")
+        ));
+        assert!(replies.contains("OOM"), "{replies}");
+        client.wait_for(&format!("EXISTS {counter} {{b}}copy0"), "0");
+    }
+}
+
+#[test]
+fn a_reply_that_is_too_large_fails_only_its_command_across_shards() {
+    let cluster = start_on_small_machines(3);
+    let replies = super::shards::connect(&cluster, 0).call(&format!(
+        "MULTI; INCR a; SADD {{b}}set {}; SRANDMEMBER {{b}}set -100000; INCR b; EXEC",
+        "x".repeat(10_000)
+    ));
+    assert!(
+        replies.ends_with("[1 1 OOM the reply exceeds the memory available to this node 1]"),
+        "{replies}"
+    );
+}
+
 /// Has `clients` clients send `request` at once. Its replies must have at least `bytes`.
 fn assert_all_are_answered(gateway: &Node, clients: usize, request: &str, bytes: usize) {
     let connect = |_| RespConnection::connect(gateway.standalone_address()).unwrap();

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::outages::StopGuard;
 use super::shards::{connect, fill, migrate, start};
-use super::{Client, wait_for_gateways};
+use super::{ARGUMENTS, Client, wait_for_gateways};
 use crate::cluster::backup::format_time;
 
 fn field(cluster: &Cluster, node: usize, name: &str) -> u64 {
@@ -73,6 +73,155 @@ fn a_full_shard_refuses_a_whole_command_but_not_a_whole_pipeline() {
     let replies = client.call(&["INCR a; INCR b; INCR c"; 8].join("; "));
     assert_eq!(replies.matches("OOM").count(), 8);
     assert_eq!(client.call("MGET a b c; DEL a b"), "[1 9 9]; 2");
+}
+
+#[test]
+fn a_full_shard_runs_the_scripts_that_redis_would() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    client.call("SET a 1; ZADD {a}z 1 x 2 y");
+    query_text(cluster.nodes[cluster.leader_of("a")].address(), "CONFIG SET maxmemory 1");
+    let member = "m".repeat(500);
+    for (key, script, is_allowed) in [
+        ("a", "redis.call('EXPIRE', KEYS[1], 1000)", true),
+        ("{a}1", "redis.call('SET', KEYS[1], 1)", false),
+        ("{a}2", "#!lua flags=allow-oom\\nredis.call('SET', KEYS[1], 1)", true),
+        ("{a}z", "redis.call('ZREM', KEYS[1], 'x') redis.call('ZADD', KEYS[1], 3, ARGV[1])", true),
+    ] {
+        let reply = client.call(&format!("EVAL \"{script}\" 2 {key} b {member}"));
+        assert!(
+            if is_allowed { reply == "nil" } else { reply.starts_with("OOM") },
+            "{script}: {reply}"
+        );
+    }
+}
+
+#[test]
+fn maxmemory_counts_what_a_request_adds_to_a_shard() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    client.call("CONFIG SET maxmemory 45mb; SETRANGE a 40000000 x");
+    assert_eq!(client.call("EVAL \"redis.call('RENAME', KEYS[1], KEYS[2])\" 3 a {a}2 b"), "nil");
+    let bits = ["SETBIT b 40000000 1"; 100].join("; ");
+    assert!(client.call(&format!("MULTI; {bits}; INCR c; EXEC")).ends_with(" 1 1]"));
+    // A pipeline is not one request.
+    client.call("FLUSHALL; CONFIG SET maxmemory 3mb");
+    let writes = (0..8).map(|it| format!("SETRANGE {{a}}{it} 2000000 x; INCR b; INCR c"));
+    assert!(client.call(&writes.collect::<Vec<_>>().join("; ")).matches("OOM").count() >= 5);
+}
+
+/// As ioredis does, which sends the source only once per connection.
+#[test]
+fn a_script_of_one_eval_can_be_called_on_every_shard() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    let script = "\"return redis.call('INCR', KEYS[1])\"";
+    let sha = client.call(&format!("SCRIPT LOAD {script}"));
+    let expand = |commands: &str| commands.replace("RUN", &format!("EVALSHA {sha} 1"));
+    for (commands, replies) in [
+        ("RUN b; RUN c", "1; 1"),
+        ("MULTI; RUN c; RUN c; EXEC", "[2 3]"),
+        ("MULTI; RUN b; RUN c; EXEC", "[2 4]"),
+    ] {
+        client.call(&format!("SCRIPT FLUSH; EVAL {script} 1 a"));
+        assert!(client.call(&expand(commands)).ends_with(replies), "{commands}");
+    }
+    assert!(client.call(&expand("SCRIPT FLUSH; RUN a")).starts_with("OK; NOSCRIPT"));
+}
+
+#[test]
+fn an_invalid_database_fails_only_its_command() {
+    let cluster = start(3, 1, &[]);
+    let replies = connect(&cluster, 0).call("MULTI; SET c 1; COPY c b DB 99; MOVE c 99; EXEC");
+    let error = "ERR DB index is out of range";
+    assert!(replies.ends_with(&format!("[OK {error} {error}]")), "{replies}");
+}
+
+#[test]
+fn a_script_keeps_the_access_frequency_of_its_keys() {
+    let cluster = start(3, 1, &["--maxmemory-policy", "allkeys-lfu", "--lfu-decay-time", "0"]);
+    let client = &mut connect(&cluster, 0);
+    client.call("SET a 1");
+    let frequency = |client: &mut Client| client.call("GET a; OBJECT FREQ a")[3..].to_owned();
+    wait::until("the counter rises", || (frequency(client) == "8").then_some(()));
+    client.call("EVAL \"redis.call('INCR', KEYS[1])\" 2 a b");
+    assert!(frequency(client).parse::<u8>().expect("a number") >= 8);
+}
+
+#[test]
+fn monitor_shows_the_end_of_a_transaction() {
+    let cluster = start(3, 1, &[]);
+    let [monitor, client] = &mut [0, 0].map(|node| connect(&cluster, node));
+    monitor.call("MONITOR");
+    client.call("MULTI; INCR a; INCR b; EXEC; ECHO end");
+    let lines = std::iter::repeat_with(|| monitor.read(1)).take_while(|it| !it.contains("end"));
+    assert!(lines.last().is_some_and(|line| line.ends_with("\"EXEC\"")));
+}
+
+#[test]
+fn every_gateway_gets_the_key_misses_of_all_shards() {
+    let cluster = start(2, 3, &["--notify-keyspace-events", "Em"]);
+    let mut subscriber = connect(&cluster, cluster.followers_of("a")[0]);
+    subscriber.call("SUBSCRIBE __keyevent@0__:keymiss");
+    connect(&cluster, 0).call("MGET a b");
+    let mut messages = [(); 2].map(|()| subscriber.read(1));
+    messages.sort();
+    assert!(messages[0].ends_with(" a]") && messages[1].ends_with(" b]"), "{messages:?}");
+}
+
+#[test]
+fn tracking_cannot_start_inside_a_transaction_with_data() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    for (before, inside) in
+        [("HELLO 3", "TRACKING ON"), ("CLIENT TRACKING ON OPTIN", "CACHING YES")]
+    {
+        let replies = client.call(&format!("{before}; MULTI; CLIENT {inside}; GET a; EXEC"));
+        assert!(replies.ends_with("cannot be part of a transaction nil]"), "{replies}");
+    }
+}
+
+#[test]
+fn a_key_of_another_type_does_not_end_a_blocked_xread() {
+    let cluster = start(3, 1, &[]);
+    let [reader, writer] = &mut [0, 0].map(|node| connect(&cluster, node));
+    reader.send("XREAD BLOCK 0 STREAMS a b $ $");
+    wait::until("the client is blocked", || {
+        writer.call("CLIENT LIST").contains("flags=b").then_some(())
+    });
+    let attempts = field(&cluster, 0, "quoris_transactions_committed");
+    writer.call("SET a 1");
+    wait_for_field(&cluster, 0, "quoris_transactions_committed", attempts + 1);
+    writer.call("DEL a; XADD b 1-1 f v");
+    assert_eq!(reader.read(1), "[[b [[1-1 [f v]]]]]");
+}
+
+#[test]
+fn errors_name_only_rules_that_allow_the_request() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    let reply = client.call("EVAL \"return redis.call('MOVE', KEYS[1], 1)\" 2 a b");
+    assert!(reply.starts_with("CROSSSLOT") && !reply.contains("colocate"), "{reply}");
+    let script = "EVAL \"return redis.call('GET', 'app:2')\" 1 app:1";
+    let reply = client.call(&format!("MULTI; SET a 1; SET b 1; {script}; EXEC"));
+    assert!(reply.contains("colocate --db 0"), "{reply}");
+}
+
+#[test]
+fn add_shard_colocates_all_requests_that_it_would_break() {
+    let cluster = start(1, 1, &[]);
+    connect(&cluster, 0).call(
+        "SELECT 1; MULTI; SET a 1; SET b 1; SCRIPT LOAD 'return 1'; EXEC; \
+         SELECT 2; MULTI; GET a; MEMORY USAGE b; EXEC; \
+         SELECT 3; XREADGROUP GROUP g c BLOCK 1 CLAIM 1 STREAMS a b > >; \
+         SELECT 4; XREADGROUP GROUP g c BLOCK 1 STREAMS a b > >; \
+         MULTI; SET a 1; SET b 1; PUBLISH c m; EVAL 'return 1' 0; EXEC",
+    );
+    let node = Node::start_gateway(&ARGUMENTS);
+    let [old, new] = [&cluster.nodes[0], &node].map(|it| it.address().to_string());
+    let log = cli(&["add-shard", &new, "--yes", "--empty", "--node", &old]).stderr;
+    let colocated = [1, 2, 3, 4].map(|db| log.contains(&format!("database {db} is colocated")));
+    assert_eq!(colocated, [true, true, true, false], "{log}");
 }
 
 #[test]
@@ -200,24 +349,6 @@ fn reads_have_as_much_working_memory_as_on_one_shard() {
     client.call("SETRANGE c 999 x");
     let replies = client.call("MULTI; ZINTERCARD 2 a a; LCS c c LEN; INCR b; EXEC");
     assert!(replies.ends_with("[30000 1000 1]"), "{replies}");
-}
-
-#[test]
-fn a_stopped_shard_fails_only_its_commands_of_a_pipeline() {
-    let mut cluster = start(3, 1, &["--standalone-timeout", "3000"]);
-    cluster.nodes[1].kill();
-    let client = &mut connect(&cluster, 0);
-    assert!(client.call("GET c").starts_with("TRYAGAIN"));
-    let replies = client.call(&["INCR c; INCR a; MGET a c; INCR b"; 4].join("; "));
-    assert_eq!(replies.matches("TRYAGAIN").count(), 8, "{replies}");
-    assert_eq!(client.call("MGET a b"), "[4 4]");
-}
-
-#[test]
-fn a_pause_outlasts_the_timeout_of_the_gateway() {
-    let cluster = start(3, 1, &["--standalone-timeout", "3000"]);
-    query_text(cluster.nodes[cluster.leader_of("a")].address(), "CLIENT PAUSE 4000 WRITE");
-    assert_eq!(connect(&cluster, 0).call("MSET a 1 b 1"), "OK");
 }
 
 const ACCOUNTS: u64 = 24;

@@ -135,7 +135,11 @@ impl Backend for WriteBackend<'_, '_> {
         let allocates = command.spec.flags.has(Flags::DENYOOM);
         let allows_oom = self.flags.has(ScriptFlags::ALLOW_OOM);
         let engine = self.cx.engine.borrow();
-        if allocates && engine.settings.out_of_memory && !allows_oom && !self.has_changed_data {
+        // A script with a shebang does not even start on a full shard.
+        let is_exempt =
+            allows_oom || self.has_changed_data && self.flags.has(ScriptFlags::NO_SHEBANG);
+        self.cx.entry.is_denyoom |= allocates && !is_exempt;
+        if allocates && engine.settings.out_of_memory && !is_exempt {
             return false;
         }
         let is_admitted = |bytes, ignores_maxmemory| {

@@ -80,6 +80,7 @@ impl WrittenKeys {
 /// written. An engine whose entry has written and is not committed must be discarded. No other
 /// entry may be applied in the meantime.
 #[must_use = "the entry must be committed or canceled"]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct SpeculativeEntry {
     /// `None` only while a command runs.
     entry: Option<SuspendedEntry>,
@@ -107,6 +108,8 @@ pub struct SpeculativeEntry {
     pub(crate) script_reads: Option<BTreeSet<Vec<u8>>>,
     /// Whether the last script called a write command.
     pub(crate) has_script_written: bool,
+    /// Whether a write has run that a full shard would have refused.
+    pub(crate) is_denyoom: bool,
     interests: Interests,
     /// The replies to forwarded requests, by session and client.
     requests: BTreeMap<(u64, u64), RecordedRequest>,
@@ -195,6 +198,7 @@ impl SpeculativeEntry {
             script_rng: Rng::new(!stamp.seed),
             script_reads: None,
             has_script_written: false,
+            is_denyoom: false,
             interests,
             requests: BTreeMap::new(),
             reply_bytes: 0,

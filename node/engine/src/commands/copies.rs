@@ -77,12 +77,14 @@ fn store(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         }
         None => None,
     };
-    cx.remove(&key);
+    cx.delete_if_expired(&key);
     let notifies = core::mem::take(&mut cx.interests.notifications);
     if let Some((at_ms, flags, value)) = copy {
         cx.put(&key, value, if at_ms == 0 { Expiry::Clear } else { Expiry::At(at_ms) });
         cx.mark_raw(&key, flags & RAW != 0);
         cx.bless(&key, flags & BLESSED != 0);
+    } else {
+        cx.remove(&key);
     }
     cx.record_change(&key, EventClass::Generic, "restore");
     for (letter, name) in args.from(3).filter(|_| notifies).filter_map(<[u8]>::split_first) {

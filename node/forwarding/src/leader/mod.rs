@@ -132,6 +132,11 @@ impl Stream {
         }
     }
 
+    /// Until then, the gateway accepts no message.
+    pub fn is_confirmed(&self) -> bool {
+        self.awaited_index.is_some()
+    }
+
     pub fn on_flow(&mut self, flow: wire::Flow) {
         self.sender.on_flow(flow);
     }

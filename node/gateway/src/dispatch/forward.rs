@@ -4,8 +4,12 @@
 //! ready replies follow it as they would follow a write.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use bytes::Bytes;
+use quoris_engine::scripting::{EvaluatedScripts, Script};
+use quoris_engine::spec::Group;
 use quoris_engine::{Args, Run};
 use quoris_forwarding::gateway::{Client, Effect, ForwardedTransaction, Part, UnitKind};
 use quoris_resp::{encode_command, parse_i64};
@@ -71,15 +75,45 @@ impl Runner<'_> {
         if is_pipelined && !self.has_joined_batch {
             client.borrow_mut().reserve(input.len() - parsed.start);
         }
-        self.collect(client, entry, kind, |out| match parsed.encoded(input) {
-            Some((bytes, _)) => out.extend_from_slice(bytes),
-            None => encode_command(out, args.from(0)),
+        let script = self.script_to_inline(entry, &args, self.session.options.db.get());
+        self.collect(client, entry, kind, |out| match (script, parsed.encoded(input)) {
+            (Some(script), _) => encode_as_eval(out, entry, &script, &args),
+            (None, Some((bytes, _))) => out.extend_from_slice(bytes),
+            (None, None) => encode_command(out, args.from(0)),
         });
         Some(if is_pipelined {
             StepResult::Next
         } else {
             StepResult::ParkAfter(ConnectionState::Batch)
         })
+    }
+
+    /// Returns the script of an `EVALSHA` that must be forwarded as `EVAL`, and remembers that of an
+    /// `EVAL`.
+    ///
+    /// Only the shard that runs an `EVAL` caches its script. Clients such as ioredis then rely on
+    /// `EVALSHA` for any key, also in pipelines and transactions, where they cannot retry.
+    #[inline]
+    fn script_to_inline(
+        &self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+        db: u16,
+    ) -> Option<Rc<Script>> {
+        if entry.command.spec.group != Group::Scripting {
+            return None;
+        }
+        let scripts = &mut *self.gateway.evaluated_scripts.borrow_mut();
+        let is_on_one_shard = self.gateway.routing.is_single_shard()
+            || self.gateway.cluster.view.topology().colocation().database_slot(db).is_some();
+        match entry.command.spec.name {
+            "flush" if entry.container == Some("script") => *scripts = EvaluatedScripts::default(),
+            _ if is_on_one_shard => {}
+            "eval" | "eval_ro" => scripts.insert(&args[1]),
+            "evalsha" | "evalsha_ro" => return scripts.find(&args[1]),
+            _ => {}
+        }
+        None
     }
 
     /// Whether this node serves a read as the leader, without a proxy.
@@ -295,6 +329,13 @@ impl Runner<'_> {
             (_, "publish" | "spublish") if logs_messages => Part::Publish,
             // The leader encodes all replies in one protocol.
             (_, "hello") if request.args.len() > 1 => Part::Error(node_error::NOT_IN_EXEC),
+            // It would run after the reads, which would then never be invalidated.
+            (_, "tracking" | "caching")
+                if transaction.needs_data()
+                    && matches!(&*request.args.keyword(2), b"on" | b"yes") =>
+            {
+                Part::Error(node_error::NOT_IN_EXEC)
+            }
             // Only the leader could answer it, and no replica could repeat the reply.
             (_, name) if entry.observes_data && (transaction.writes() || name == "debug") => {
                 Part::Error(node_error::NOT_IN_EXEC)
@@ -312,6 +353,7 @@ impl Runner<'_> {
         out: &mut Vec<u8>,
     ) -> usize {
         let (mut db, mut count) = (self.session.options.db.get(), 0);
+        let mut inlined = BTreeSet::new();
         encode_command(out, [&b"MULTI"[..]].into_iter());
         for ((_, request), part) in transaction.requests().zip(parts) {
             if !matches!(part, Part::Leader | Part::Publish) {
@@ -320,9 +362,12 @@ impl Runner<'_> {
             if std::mem::replace(&mut db, request.db) != request.db {
                 encode_command(out, [b"SELECT", db.to_string().as_bytes()].into_iter());
             }
-            let args = request.args;
-            match part {
-                Part::Publish => {
+            let (args, entry) = (request.args, self.gateway.registry.entry(request.command_index));
+            // One copy is enough, and more could make the request arbitrarily large.
+            let script = self.script_to_inline(entry, &args, db);
+            match (part, script.filter(|it| inlined.insert((it.sha, entry.command_index)))) {
+                (_, Some(script)) => encode_as_eval(out, entry, &script, &args),
+                (Part::Publish, _) => {
                     encode_command(
                         out,
                         [PUBLISH_COMMAND, &args[0], &args[1], &args[2]].into_iter(),
@@ -335,6 +380,14 @@ impl Runner<'_> {
         encode_command(out, exec.from(0));
         count
     }
+}
+
+/// Appends an `EVALSHA` or `EVALSHA_RO` with the source of its script.
+#[cold]
+fn encode_as_eval(out: &mut Vec<u8>, entry: &CommandEntry, script: &Script, args: &Args<'_>) {
+    let name: &[u8] = if entry.command.is_write() { b"EVAL" } else { b"EVAL_RO" };
+    let words: Vec<_> = [name, &script.source].into_iter().chain(args.from(2)).collect();
+    encode_command(out, words.into_iter());
 }
 
 /// The internal write that publishes a message through the log.

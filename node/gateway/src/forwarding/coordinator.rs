@@ -16,6 +16,7 @@ use super::client::{advance, record_write};
 use super::route::ClientView;
 use crate::gateway::Gateway;
 use crate::observe::{ExecutedCommand, Source};
+use crate::registry::MultiRole;
 use crate::routing::cross_slot::KeySet;
 use crate::session::Session;
 
@@ -103,17 +104,14 @@ fn record(gateway: &Gateway, session: &Session, request: &Request, outcome: &Out
     let mut name = "";
     for (db, args) in request.commands() {
         let Some(entry) = gateway.registry.find(&args) else { continue };
-        name = entry.command.spec.name;
+        if entry.multi_role != MultiRole::Exec {
+            name = entry.command.spec.name;
+        }
         if !request.options.has_blocked {
             gateway.stats.record_calls(entry.command_index, 1, Duration::ZERO);
             let executed = ExecutedCommand { session, entry, args, db, duration: None };
             gateway.instruments.record_command(&executed, Source::Client);
         }
-    }
-    if let (count @ 1.., Some(exec)) =
-        (request.transaction_count(), gateway.registry.index_of(b"exec"))
-    {
-        gateway.stats.record_calls(exec, count as u64, Duration::ZERO);
     }
     if request.has_waited && !request.options.is_divisible
         || request.copied_bytes > LARGE_COPY_BYTES

@@ -115,7 +115,7 @@ fn observe(gateway: &Gateway, commands: &[u8], reports_misses: bool) {
             gateway.instruments.record_key_usage(entry, &args, usage);
         }
         if reports_misses {
-            gateway.notifications.notify_misses(entry, &args, db, &*gateway.service, 0);
+            gateway.notify_misses(entry, &args, db, 0);
         }
     });
 }

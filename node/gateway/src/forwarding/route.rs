@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 use quoris_engine::commands::check_sort_pattern_slots;
+use quoris_engine::spec::Group;
 use quoris_engine::{Args, CommandError, Slot};
 use quoris_forwarding::gateway::{Environment, Forwarder, Route, Split, Target};
 use quoris_proto::forwarding as wire;
@@ -12,7 +13,7 @@ use quoris_resp::{parse_i64, split_reply};
 use quoris_shard_api::{Client as _, parse_spans};
 use quoris_topology::format::Liveness;
 use quoris_topology::{ShardId, Topology};
-use quoris_transactions::coordinator::Options;
+use quoris_transactions::coordinator::{Options, Refusal, Request};
 use quoris_types::colocation::Colocation;
 use quoris_types::version;
 use tokio::time::Instant;
@@ -119,6 +120,7 @@ impl Environment for ClientView<'_> {
             is_tracked: tracking.as_ref().is_some_and(|it| it.tracks(has_caching_override)),
             noloop: tracking.as_ref().is_some_and(|it| it.noloop),
             no_touch: self.session.options.no_touch.get(),
+            database_count: self.gateway.config.borrow().databases() as u16,
             ..Options::default()
         }
     }
@@ -200,8 +202,21 @@ impl Gateway {
     pub(crate) fn record_if_cross_slot(&self, commands: &[u8], db: u16) {
         let topology = self.cluster.view.topology();
         let extent = Extent::of(self, commands, db, &topology);
+        let is_unsupported = || {
+            let spans = parse_spans(commands);
+            let may_block = extent.last.is_some_and(|it| {
+                it.multi_role != MultiRole::Exec && it.may_block(&Args::new(commands, &spans))
+            });
+            let options =
+                Options { blocks_since: may_block.then(Instant::now), ..Options::default() };
+            let mut request = Request::new(options, Bytes::copy_from_slice(commands), 1);
+            request.add_unit(0..commands.len(), db, &topology) == Err(Refusal::Unsupported)
+        };
         let is_refused = extent.has_all_slots
-            || extent.keys.is_cross_slot() && (extent.needs_ownership || !self.has_transactions());
+            || extent.keys.is_cross_slot()
+                && (extent.needs_ownership
+                    || !self.has_transactions()
+                    || extent.may_be_unsupported && is_unsupported());
         if is_refused && extent.split(self, commands).is_none() {
             self.cross_slot.record(&extent.keys, db, extent.command_name());
         }
@@ -231,6 +246,8 @@ struct Extent<'a> {
     needs_ownership: bool,
     /// A command concerns the keys of all slots.
     has_all_slots: bool,
+    /// Not all commands are of the kind that can always run across shards.
+    may_be_unsupported: bool,
     /// The database that was used first.
     db: Option<u16>,
     /// Another database is used too, so no rule for a database would allow it.
@@ -254,6 +271,7 @@ impl<'a> Extent<'a> {
             default_slot: None,
             needs_ownership: false,
             has_all_slots: false,
+            may_be_unsupported: false,
             db: None,
             has_several_databases: false,
             last: None,
@@ -279,6 +297,8 @@ impl<'a> Extent<'a> {
                 MultiRole::Exec => condition_keys(&args).for_each(|index| add(first_db, index)),
                 _ => for_each_key(entry, &args, |index| add(db, index)),
             }
+            extent.may_be_unsupported |= entry.multi_role == MultiRole::Queued
+                && (!has_keys || entry.has_handler || entry.command.spec.group == Group::Stream);
             if !has_keys {
                 extent.add_keyless(entry, db, colocation);
             } else if check_sort_pattern_slots(colocation, db, entry.command, &args).is_err() {

@@ -1,8 +1,8 @@
 //! Keyspace notifications, published to this node's subscribers.
 //!
 //! The engine returns events as effects of log entries, so followers publish the same events as the
-//! leader. Key misses are the exception: they come from reads, and only the node that serves the
-//! read publishes them.
+//! leader. Key misses are the exception: they come from reads, so the node that serves the read
+//! publishes them, and a leader passes them on to the other gateways.
 
 use std::cell::Cell;
 use std::io::Write as _;
@@ -13,8 +13,9 @@ use quoris_engine::Args;
 use quoris_engine::effects::EventClass;
 use quoris_engine::{KeyState, Run};
 use quoris_shard_api::CommandInfo;
-use quoris_shard_api::Reads;
 
+use crate::forwarding::feed;
+use crate::gateway::Gateway;
 use crate::pubsub::Hub;
 use crate::session::{Kind, Session};
 
@@ -139,19 +140,15 @@ impl Notifications {
 
     /// Publishes a keyspace event if its class is enabled.
     pub(crate) fn notify(&self, class: EventClass, event: &str, db: u16, key: &[u8]) {
-        self.publish_key_event(keyspace_event_flag(class), event, db, key);
-    }
-
-    fn publish_key_event(&self, class: KeyspaceEvents, event: &str, db: u16, key: &[u8]) {
-        let events = self.events.get();
-        if !events.contains_any(class) || !self.hub.has_subscribers() {
-            return;
+        if self.hub.has_subscribers() {
+            for_each_key_message(self.events.get(), class, (event, db, key), |channel, payload| {
+                self.hub.deliver(Kind::Channel, (channel, payload), None);
+            });
         }
-        encode_messages(events, (event, db, key), |channel, payload| {
-            self.hub.deliver(Kind::Channel, (channel, payload), None);
-        });
     }
+}
 
+impl Gateway {
     /// Publishes `keymiss` for each missing key that a read command accessed, unless the read ran
     /// while a log entry was being applied. Keys that expire by `now_ms` are missing.
     #[cold]
@@ -160,7 +157,6 @@ impl Notifications {
         definition: &CommandInfo,
         args: &Args<'_>,
         db: u16,
-        shard: &dyn Reads,
         now_ms: u64,
     ) {
         let name = definition.container.unwrap_or(definition.command.spec.name);
@@ -170,9 +166,16 @@ impl Notifications {
         // The closure always returns false, so that every key is visited.
         definition.any_key(args, |index| {
             let key = args.get(index);
-            let state = shard.key_state(db, key, now_ms);
+            let state = self.service.key_state(db, key, now_ms);
             if matches!(state, Some(KeyState::Missing | KeyState::Expired)) {
-                self.publish_key_event(KeyspaceEvents::KEY_MISS, "keymiss", db, key);
+                encode_messages(
+                    self.notifications.events(),
+                    ("keymiss", db, key),
+                    |channel, payload| {
+                        self.notifications.hub.deliver(Kind::Channel, (channel, payload), None);
+                        feed::notify_other_gateways(self, channel, payload);
+                    },
+                );
             }
             false
         });

@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quoris_engine::Args;
 use quoris_engine::growth::{Estimate, MemoryGrowth};
 use quoris_engine::spec::{Flags, Group};
+use quoris_engine::{Args, Command};
 use quoris_resp::encode_command;
 use quoris_shard_api::{Admission, CommandInfo, Frontend, ItemKind, Request, Transaction};
 
@@ -26,7 +26,7 @@ const ARGUMENT_OVERHEAD_BYTES: usize = 32;
 const CONVERSION_BYTES: u64 = 4 << 10;
 
 /// A result can be this many times larger than its sources, as a sorted set made from a set is.
-const EXPANSION_MAX: u64 = 8;
+pub(super) const EXPANSION_MAX: u64 = 8;
 
 pub(super) const BUDGET_COMMAND: &[u8] = b"quoris.budget";
 /// A batch gets another budget only if it differs from the previous one by more bytes than this.
@@ -39,6 +39,29 @@ pub(super) enum BudgetScope {
     Command,
     /// A transaction or a script. Once it has begun, only the process limit can stop it.
     Atomic,
+}
+
+/// The estimate for the writes of a transaction. Each of theirs is relative to the applied state, so
+/// those for one key overlap.
+#[derive(Default)]
+pub(super) struct EstimateSum {
+    pub(super) total: Estimate,
+    min_by_key: BTreeMap<(u16, Vec<u8>), u64>,
+}
+
+impl EstimateSum {
+    #[inline]
+    pub(super) fn add(&mut self, estimate: Estimate, db: u16, command: &Command, args: &Args<'_>) {
+        self.total.transient = self.total.transient.max(estimate.transient);
+        self.total.max = self.total.max.saturating_add(estimate.max);
+        if estimate.min > 0
+            && let Some(index) = command.find_key(args, |_, access| access.writes())
+        {
+            let largest = self.min_by_key.entry((db, args.get(index).to_vec())).or_default();
+            self.total.min += estimate.min.saturating_sub(*largest);
+            *largest = estimate.min.max(*largest);
+        }
+    }
 }
 
 impl<F: Frontend> Service<F> {
@@ -119,7 +142,9 @@ impl<F: Frontend> Service<F> {
             is_unbounded |= matches!(growth, MemoryGrowth::Unbounded);
             let is_exact =
                 matches!(growth, MemoryGrowth::ExtendsString(_) | MemoryGrowth::AppendsToString);
-            if !is_exact && growth.needs_budget(&args) {
+            if is_exact {
+                source_bytes += engine.estimate_growth(request.db, command, &args).max;
+            } else if growth.needs_budget(&args) {
                 unpredictable_count += 1;
                 command.find_key(&args, |index, _| {
                     source_bytes += engine.key_bytes(request.db, args.get(index)) as u64;
@@ -134,23 +159,12 @@ impl<F: Frontend> Service<F> {
 
     fn estimate(&self, transaction: &Transaction) -> Estimate {
         let engine = self.engine.metadata();
-        // Each estimate is relative to the applied state, so those for one key overlap.
-        let mut by_key = BTreeMap::<_, u64>::new();
-        let mut total = Estimate::default();
+        let mut sum = EstimateSum::default();
         for (_, request) in transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write) {
-            let (command, args) = (self.command(request.command_index).command, request.args);
-            let Estimate { min, max, transient } =
-                engine.estimate_growth(request.db, command, &args);
-            total.transient = total.transient.max(transient);
-            total.max = total.max.saturating_add(max);
-            if min > 0
-                && let Some(index) = command.find_key(&args, |_, access| access.writes())
-            {
-                let largest = by_key.entry((request.db, args.get(index))).or_default();
-                *largest = min.max(*largest);
-            }
+            let (db, command) = (request.db, self.command(request.command_index).command);
+            sum.add(engine.estimate_growth(db, command, &request.args), db, command, &request.args);
         }
-        total.min = by_key.values().sum();
+        let mut total = sum.total;
         // The budget of a transaction is half of the free memory.
         total.transient = total.transient.max(self.copied_bytes(transaction).saturating_mul(2));
         if transaction.is_denyoom && transaction.len() > BATCH_COMMANDS_MAX {

@@ -394,7 +394,9 @@ impl Attempt {
         Part {
             commands,
             peers: peers.into(),
-            growth_bytes: self.plan.shards[at].growth_bytes as u64,
+            growth_bytes: self.plan.shards[at].growth_bytes.max(0) as u64,
+            is_divisible: self.requests.len() > 1 || self.requests[0].options.is_divisible,
+            allows_oom: self.plan.allows_oom,
         }
     }
 

@@ -37,6 +37,8 @@ pub struct CopyJob {
 pub struct CopyResult {
     pub replies: Vec<u8>,
     pub changes: Vec<Change>,
+    /// See [`Scratch::allows_oom`](quoris_engine::transactions::Scratch::allows_oom).
+    pub allows_oom: bool,
 }
 
 /// Where a command runs. Shards are indexes into [`Plan::shards`].
@@ -77,7 +79,7 @@ pub(super) struct ShardPlan {
     pub(super) reads: Exchange,
     pub(super) part: Exchange,
     pub(super) is_writer: bool,
-    pub(super) growth_bytes: usize,
+    pub(super) growth_bytes: i64,
 }
 
 /// How the reply to a call is obtained.
@@ -103,6 +105,7 @@ pub(super) struct Plan {
     pub(super) locks: LockSet,
     pub(super) home: Option<usize>,
     pub(super) publishes: bool,
+    pub(super) allows_oom: bool,
     /// Blocking stream reads with the IDs that they have resolved.
     pub(super) rewritten: BTreeMap<ClientId, Vec<u8>>,
     gateway: Exchange,
@@ -194,7 +197,7 @@ impl Plan {
 
     /// Appends the changes to the parts. No other command of a part concerns their keys.
     pub(super) fn add_changes(&mut self, result: CopyResult) {
-        self.gateway.replies = result.replies.into();
+        (self.gateway.replies, self.allows_oom) = (result.replies.into(), result.allows_oom);
         for Change { key, command, growth_bytes } in result.changes {
             let (shard, db) = key.map_or((self.home.unwrap_or(0), 0), |key| self.copies[key]);
             self.publishes |= key.is_none();
@@ -234,6 +237,13 @@ impl Plan {
     ) {
         let replies: Vec<_> = places.iter().map(|it| self.exchange(*it).next_shared()).collect();
         let mut out = Writer::new(out, view.options.protocol);
+        // As in Redis, a key of another type fails a blocked `XREAD` only once it is served.
+        if view.options.has_blocked
+            && view.call.method == Method::Split(Merge::Streams)
+            && replies.iter().all(|it| is_null(it) || it.starts_with(b"-WRONGTYPE"))
+        {
+            return out.null_array();
+        }
         if let Some(failure) = replies.iter().find(|it| it.is_empty() || is_error(it)) {
             return out.raw(failure);
         }

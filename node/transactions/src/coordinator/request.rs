@@ -26,6 +26,7 @@ static COMMANDS: LazyLock<CommandTable> = LazyLock::new(|| CommandTable::new(FAM
 pub struct Options {
     pub client: ClientId,
     pub protocol: Protocol,
+    pub database_count: u16,
     /// The version of the ACL users with which the commands were checked.
     pub acl_version: u64,
     /// The shards on which the client's proxies watch keys.
@@ -214,7 +215,8 @@ impl Request {
     ) -> Result<(), Refusal> {
         let (_, command) = COMMANDS.resolve_checked(args).map_err(|_| Refusal::Unsupported)?;
         let (spec, first_key) = (&command.spec, self.keys.len());
-        let mode = Mode::exclusive_if(command.is_write());
+        let (mode, database_count) =
+            (Mode::exclusive_if(command.is_write()), self.options.database_count);
         // `XREADGROUP` declares that it only reads its keys.
         let reads_group = spec.name == "xreadgroup";
         let mut add = |db, index, may_change| {
@@ -225,7 +227,7 @@ impl Request {
             add(db, index, access.writes() || reads_group).is_err()
         });
         unassigned.map_or(Ok(()), |_| Err(Refusal::Unassigned))?;
-        if let Some(db) = command.target_database(args) {
+        if let Some(db) = command.target_database(args).filter(|db| *db < database_count) {
             add(db, if spec.name == "copy" { 2 } else { 1 }, true)?;
         }
         // No shard reports when a pending entry has been idle for long enough.
@@ -303,18 +305,23 @@ impl Request {
         shards
     }
 
-    /// The database and the arguments of each command.
+    /// The database and the arguments of each command. A transaction ends with a plain `EXEC`.
     pub fn commands(&self) -> impl Iterator<Item = (u16, Args<'_>)> {
-        self.calls().map(|view| (view.call.db, view.args))
+        let exec = Args::new(b"EXEC", &[Span { start: 0, len: 4 }]);
+        let is_call = |unit: &Option<usize>| {
+            std::iter::repeat_n(true, unit.unwrap_or(1)).chain(unit.map(|_| false))
+        };
+        let (mut calls, mut db) = (self.calls(), 0);
+        self.units.iter().flat_map(is_call).map(move |is_call| {
+            let view = is_call.then(|| calls.next()).flatten();
+            db = view.map_or(db, |it| it.call.db);
+            (db, view.map_or(exec, |it| it.args))
+        })
     }
 
     /// The database and the name of each key.
     pub fn key_names(&self) -> impl Iterator<Item = (u16, &[u8])> {
         self.calls().flat_map(|it| it.keys.iter().map(move |key| (key.db, it.args.get(key.index))))
-    }
-
-    pub fn transaction_count(&self) -> usize {
-        self.units.iter().flatten().count()
     }
 
     /// Returns the reply for an error that has prevented the whole request.

@@ -21,9 +21,13 @@ pub(crate) use self::record::{RECORD, SNAPSHOT_FIELD};
 pub use self::scratch::{Change, CopiedKey, Scratch};
 use crate::apply::engine::{Engine, EntryApplier, ReadParams};
 use crate::apply::sessions::{REPLY_BYTES_MAX, RequestId, SessionChange};
-use crate::command::Run;
 use crate::command::effects::Effect;
+use crate::command::{Command, Run};
 use crate::error::{OUT_OF_MEMORY, REPLY_TOO_LARGE, SYNTAX};
+
+/// Each reply that is too large halves the room for the later ones of its part, down to this. That
+/// bounds the work for replies that are discarded.
+const SPARE_REPLY_BYTES: usize = 256 << 10;
 
 /// Identifies one attempt of a transaction in the whole cluster. Unlike the ID of a client, it has
 /// its highest bit set.
@@ -130,33 +134,47 @@ impl EntryApplier<'_> {
         self.now_ms = part.time_ms.min(entry_time_ms);
         self.engine.last_stamp.now_ms = self.now_ms;
         let mut limit = self.engine.transactions.reply_bytes_max.get().max(REPLY_BYTES_MAX);
+        let (is_minimal_limit, mut is_complete) = (limit == REPLY_BYTES_MAX, true);
         let mut replies = Vec::new();
         self.begin_atomic();
         CommandList::for_each(part.commands, |PartCommand { db, protocol, args }| {
             let mut reply = Writer::new(&mut replies, protocol).with_limit(limit);
+            let start = reply.mark();
             seed = seed.wrapping_add(1);
             let params =
                 ReadParams { db, now_ms: 0, expiry_cutoff_ms: 0, seed, updates_access: false };
-            let result = match self.engine.resolve(&args).map(|it| (it, it.run)) {
+            let command = self.engine.resolve(&args);
+            let result = match command.map(|it| (it, it.run)) {
                 Some((command, Run::Write(_))) => self.run(db, command, args, &mut reply),
                 Some((command, Run::Read(_))) => match self.read(params, command, args, &mut reply)
                 {
                     // The leader has more working memory, and may have another reply.
-                    Err(error) if error == OUT_OF_MEMORY && limit == REPLY_BYTES_MAX => {
+                    Err(error) if error == OUT_OF_MEMORY && is_minimal_limit => {
                         Err(REPLY_TOO_LARGE)
                     }
                     result => result,
                 },
                 _ => return reply.error(SYNTAX.as_str()),
             };
-            if reply.is_truncated() || result == Err(REPLY_TOO_LARGE) {
+            if !reply.is_truncated() && result != Err(REPLY_TOO_LARGE) {
+                return;
+            }
+            is_complete = false;
+            if limit == 0 || command.is_some_and(Command::is_write) {
                 (limit, replies) = (0, Vec::new());
+            } else {
+                // The other commands may be those of other clients, and keep their replies.
+                reply.rewind(start);
+                reply.remove_limit();
+                reply.error(REPLY_TOO_LARGE.as_str());
+                limit = limit.min(start + SPARE_REPLY_BYTES.max(limit.saturating_sub(start) / 2));
             }
         });
         self.end_atomic();
         (self.now_ms, self.engine.last_stamp.now_ms) = (entry_time_ms, entry_time_ms);
         let replies = (limit > 0).then_some(replies);
-        self.sessions_mut().record(part.session, request_id(id), 1, replies.as_deref());
+        let recorded = replies.as_deref().filter(|_| is_complete);
+        self.sessions_mut().record(part.session, request_id(id), 1, recorded);
         self.effects.list.push(Effect::PartExecuted { id, replies });
     }
 }

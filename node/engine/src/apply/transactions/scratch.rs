@@ -14,7 +14,8 @@ use crate::apply::engine::{Engine, ReadParams, Seeds, Stamp};
 use crate::apply::speculation::SpeculativeEntry;
 use crate::command::effects::{Effect, Interests};
 use crate::command::scripting::{Caller, ReadOnlyReason, ScriptCache, Sha};
-use crate::command::{Args, Command};
+use crate::command::spec::Flags;
+use crate::command::{Args, Command, Run};
 use crate::commands::copies::{self, STORE};
 use crate::commands::scripts::effects::PUBLISH;
 use crate::error::Result;
@@ -36,8 +37,8 @@ pub struct Change {
     /// The index of the key that it stores, or `None` if it publishes a message.
     pub key: Option<usize>,
     pub command: Vec<u8>,
-    /// By how many bytes of memory the key has grown.
-    pub growth_bytes: usize,
+    /// By how many bytes of memory the key has grown. Negative if it has shrunk.
+    pub growth_bytes: i64,
 }
 
 /// An engine that holds keys only between [`Scratch::begin`] and [`Scratch::finish`].
@@ -96,12 +97,21 @@ impl Scratch {
     ) -> Result {
         let entry = self.entry.as_mut().expect("the keys have been loaded");
         if command.is_write() {
+            // A move can bring a value to another shard.
+            let (spec, is_script) = (&command.spec, matches!(command.run, Run::Script(_)));
+            entry.is_denyoom |=
+                !is_script && (spec.flags.has(Flags::DENYOOM) || spec.key_specs[1].is_some());
             return entry.run(&self.engine, (db, caller), command, args, reply);
         }
         let (engine, seed) = (self.engine.get_mut(), entry.script_rng.next_u64());
         engine.begin_script_reads(false, ReadOnlyReason::Declared, caller);
         let params = ReadParams { db, now_ms: 0, expiry_cutoff_ms: 0, seed, updates_access: false };
         engine.read(params, command, args, reply)
+    }
+
+    /// Whether a full shard may store the changes of the commands that have run.
+    pub fn allows_oom(&self) -> bool {
+        self.entry.as_ref().is_some_and(|entry| !entry.is_denyoom)
     }
 
     /// Calls `run` with the interpreter, the functions and the cached scripts of `lender`, for the
@@ -169,7 +179,7 @@ impl Scratch {
                 let mut args = alloc::vec![STORE.spec.name.as_bytes(), name, &copy];
                 args.extend(events.get(&id).into_iter().flatten().map(String::as_bytes));
                 let growth_bytes =
-                    entry.map_or(0, Entry::memory_bytes).saturating_sub(self.key_bytes[index]);
+                    entry.map_or(0, Entry::memory_bytes) as i64 - self.key_bytes[index] as i64;
                 changes.push(Change { key: Some(index), command: encode(&args), growth_bytes });
             }
             if entry.is_some() {

@@ -162,6 +162,27 @@ impl ScriptCache {
     }
 }
 
+/// The sources of recent `EVAL` commands, for a node that only forwards them.
+#[derive(Debug, Default)]
+pub struct EvaluatedScripts(ScriptCache);
+
+impl EvaluatedScripts {
+    /// Ignores a source that has an invalid shebang, or is larger than the whole cache.
+    pub fn insert(&mut self, source: &[u8]) {
+        if source.len() <= EVAL_BYTES_MAX
+            && self.0.touch(&Sha::digest(source)).is_none()
+            && let Ok(script) = Script::new(source)
+        {
+            self.0.insert_evaluated_local(Rc::new(script));
+        }
+    }
+
+    /// Looks up a SHA-1 in hexadecimal.
+    pub fn find(&self, sha: &[u8]) -> Option<Rc<Script>> {
+        self.0.touch(&Sha::parse(sha)?)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use alloc::format;

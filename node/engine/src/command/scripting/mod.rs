@@ -31,6 +31,7 @@ use core::cell::{Cell, OnceCell, RefCell, RefMut};
 
 use quoris_resp::{Protocol, Writer};
 
+pub use cache::EvaluatedScripts;
 pub(crate) use cache::ScriptCache;
 pub use caller::{ACL_DENIED_PREFIX, Caller};
 pub(crate) use calls::{Backend, Dispatcher, ReadDispatcher, ReadScriptState, insert_keys};

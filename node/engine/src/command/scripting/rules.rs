@@ -197,7 +197,10 @@ impl SlotRestriction {
         };
         let first = first.unwrap_or_default();
         let is_outside = |key| declared != Some(placement.colocation().slot_of(cx.db, key));
-        let is_cross_slot = cx.scripting.is_for_copies || keys.clone().skip(1).any(is_outside);
+        let has_several_slots = keys.clone().skip(1).any(is_outside);
+        let is_cross_slot = cx.scripting.is_for_copies || has_several_slots;
+        // If only its transaction spans shards, the rule must cover keys that are not known here.
+        let prefix = if is_cross_slot == has_several_slots { first } else { b"" };
         SlotRestriction {
             declared,
             only_keys: is_cross_slot.then(|| (cx.db, keys.map(<[u8]>::to_vec).collect())),
@@ -206,7 +209,7 @@ impl SlotRestriction {
             standalone: hooks.map(|hooks| StandaloneScript {
                 hooks: Rc::clone(hooks),
                 db: cx.db,
-                prefix: first[..first.len().min(PREFIX_BYTES_MAX)].to_vec(),
+                prefix: prefix[..prefix.len().min(PREFIX_BYTES_MAX)].to_vec(),
             }),
         }
     }
@@ -228,6 +231,7 @@ impl SlotRestriction {
         // No rule covers several databases.
         if let Some(script) = self.standalone.as_ref().filter(|script| script.db == cx.db)
             && !command.spec.concerns_several_databases()
+            && command.target_database(args).is_none_or(|db| db == cx.db)
         {
             error = script.hooks.on_cross_slot_call(cx.db, [&script.prefix, key], error);
             self.is_checked.set(cx.settings.multi_shard);

@@ -297,7 +297,8 @@ impl Client {
             (self.pipeline.has_timed_out, self.pipeline.held_since) = (true, None);
             if self.pipeline.interrupted.take().is_some() {
                 // The units of a transaction need not all depend on the shard.
-                self.units.iter_mut().skip(1).for_each(|unit| unit.is_sent = false);
+                self.sent_units().for_each(|unit| unit.is_sent = false);
+                self.phase = Phase::Ready;
             }
             self.abandon_sent_units(forwarder);
         } else if matches!(self.phase, Phase::Held(shard) if forwarder.stream(shard).is_some()) {

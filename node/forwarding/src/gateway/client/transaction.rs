@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quoris_topology::ShardId;
 use quoris_transactions::coordinator::{Options, Outcome, Refusal, Request};
 
-use super::{Client, Environment, PIPELINE_UNITS_MAX, Phase, Route, Target};
+use super::{Client, Environment, PIPELINE_UNITS_MAX, Phase, Pipeline, Route, Target};
 use crate::gateway::Forwarder;
 use crate::gateway::unit::{Effect, Failure, Unit, UnitKind};
 
@@ -47,7 +47,9 @@ impl Client {
         env: &impl Environment,
     ) -> bool {
         let has_unsent = self.units.iter().any(|unit| unit.needs_leader() && !unit.is_sent);
-        if !has_unsent || !env.has_transactions() || self.pipeline.has_caching_override {
+        // After a timeout, each unit depends only on its own shards.
+        let Pipeline { has_caching_override, has_timed_out, .. } = self.pipeline;
+        if !has_unsent || !env.has_transactions() || has_caching_override || has_timed_out {
             return false;
         }
         let options = Options { is_divisible: true, ..self.options(env) };
@@ -136,9 +138,17 @@ impl Client {
             Outcome::Unknown => {
                 let writes = self.sent_units().filter(|unit| unit.kind.writes());
                 writes.for_each(|unit| unit.fail(Failure::OutcomeUnknown));
-                self.time_out(forwarder);
+                self.pipeline.has_timed_out = true;
+                self.abandon_sent_units(forwarder);
             }
-            Outcome::TimedOut => self.time_out(forwarder),
+            Outcome::TimedOut => {
+                // A slow shard may otherwise delay each of the remaining units for as long.
+                if std::mem::replace(&mut self.pipeline.has_timed_out, true) {
+                    self.time_out(forwarder);
+                } else if self.sent_units().count() == 1 {
+                    self.abandon_sent_units(forwarder);
+                }
+            }
             Outcome::Blocked(command) => {
                 self.on_blocked(&command.unwrap_or_default());
                 self.phase = Phase::Parked;

@@ -80,10 +80,11 @@ impl<F: Frontend> Service<F> {
                 result = self.run_on_scratch(&mut scratch, client, command, &mut replies);
             }
         });
+        let allows_oom = scratch.allows_oom();
         let (changes, garbage) = scratch.finish(&job.keys);
         self.shard.lazy_free().free(garbage);
         self.scripts.scratch.set(Some(scratch));
-        result.map(|()| CopyResult { replies, changes })
+        result.map(|()| CopyResult { replies, changes, allows_oom })
     }
 
     fn run_on_scratch(

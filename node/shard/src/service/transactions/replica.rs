@@ -1,12 +1,14 @@
 //! Answers the participant's questions about the shard.
 
+use std::collections::BTreeMap;
+
 use quoris_bus::ForwardedId;
 use quoris_engine::error::{DB_OUT_OF_RANGE, OUT_OF_MEMORY, REPLY_TOO_LARGE, SYNTAX};
-use quoris_engine::growth::Estimate;
+use quoris_engine::growth::MemoryGrowth;
 use quoris_engine::sessions::RequestId;
-use quoris_engine::spec::Flags;
+use quoris_engine::spec::{Flags, Group, KeyAccess};
 use quoris_engine::transactions::{CommandList, PartCommand, request_id};
-use quoris_engine::{Engine, ReadParams, Run};
+use quoris_engine::{Command, Engine, ReadParams, Run};
 use quoris_resp::Writer;
 use quoris_shard_api::{Admission, CommandInfo, Frontend, KeyCheck, Leadership as _};
 use quoris_transactions::TransactionId;
@@ -16,6 +18,7 @@ use quoris_transactions::participant::{
 };
 use tokio::time::Instant;
 
+use crate::service::admission::{EXPANSION_MAX, EstimateSum};
 use crate::service::{Batch, Service};
 
 impl<F: Frontend> Replica for Service<F> {
@@ -75,32 +78,54 @@ impl<F: Frontend> Replica for Service<F> {
         self.engine.metadata().last_stamp().now_ms
     }
 
-    fn admit(&self, lock: &Lock, part: &PartRequest, reserved_bytes: u64) -> Checked<Option<u64>> {
-        let (mut total, mut reply_bytes) = (Estimate::default(), 0);
-        let (engine, mut is_denyoom) = (self.engine.metadata(), part.growth_bytes > 0);
+    fn admit(
+        &self,
+        lock: &Lock,
+        part: &PartRequest,
+        reserved_bytes: u64,
+        is_overdue: bool,
+    ) -> Checked<Option<u64>> {
+        let (mut sum, mut reply_bytes, mut derives_values) = (EstimateSum::default(), 0, false);
+        let engine = self.engine.metadata();
+        let mut is_denyoom = part.growth_bytes > 0 && !part.allows_oom;
         CommandList::for_each(&part.commands, |PartCommand { db, args, .. }| {
             let Some(command) = engine.resolve(&args) else { return };
-            let Estimate { min, max, transient } = engine.estimate_growth(db, command, &args);
-            (total.min, total.max) = (total.min + min, total.max + max);
-            total.transient = total.transient.max(transient);
+            sum.add(engine.estimate_growth(db, command, &args), db, command, &args);
             reply_bytes += engine.estimate_reply_bytes(db, command, &args);
             is_denyoom |= command.spec.flags.has(Flags::DENYOOM);
+            derives_values |= derives_value(command);
         });
         drop(engine);
+        let (mut total, large_bytes) = (sum.total, CommandInfo::LARGE_REQUEST_BYTES as u64);
         // A snapshot holds a prepared part in one piece.
         if reply_bytes as u64 > lock.reply_bytes_max.min(self.accountant.output_bytes_max() as u64)
             || part.commands.len() + lock.keys.len() > self.accountant.element_bytes_max()
+            // Separate requests must each pass the check of `maxmemory`.
+            || part.is_divisible && total.min > large_bytes
         {
             return Err(reply(Status::TooLarge));
         }
         let bytes = part.growth_bytes.max(part.commands.len() as u64);
-        if is_denyoom && bytes > CommandInfo::LARGE_REQUEST_BYTES as u64 {
-            (total.min, total.max) = (total.min + bytes, total.max + bytes);
+        let bytes = match is_denyoom {
+            true if bytes > large_bytes => bytes,
+            true => 0,
+            false => part.growth_bytes,
+        };
+        (total.min, total.max) = (total.min + bytes, total.max + bytes);
+        let in_flight_bytes = reserved_bytes + self.batch_reservations();
+        if derives_values {
+            // A part cannot be rolled back, so its budget must be enough for the largest results.
+            total.max = total.min.saturating_add(self.derived_bytes_max(&part.commands));
+            match self.accountant.write_bytes_max().checked_sub(total.max) {
+                Some(spare_bytes) if spare_bytes >= in_flight_bytes => {}
+                Some(_) if !is_overdue => return Ok(None),
+                _ => return Err(rejection(&OUT_OF_MEMORY)),
+            }
         }
         let admission = if is_denyoom && self.eviction.is_out_of_memory() {
             if self.eviction.is_freeing_memory() { Admission::Wait } else { Admission::Reject }
         } else {
-            self.shard.admission.admit(total, reserved_bytes + self.batch_reservations(), false)
+            self.shard.admission.admit(total, if is_overdue { 0 } else { in_flight_bytes }, false)
         };
         match admission {
             Admission::Admit => Ok(Some(total.max)),
@@ -125,7 +150,44 @@ impl<F: Frontend> Replica for Service<F> {
     }
 }
 
+/// Whether the command stores a value whose size depends on other values.
+fn derives_value(command: &Command) -> bool {
+    use MemoryGrowth::{CopiesSource, SubsetOfSources, Unbounded};
+    matches!(command.spec.growth, CopiesSource | SubsetOfSources | Unbounded)
+}
+
 impl<F: Frontend> Service<F> {
+    /// An upper estimate of the values that a part derives from others, including from those that it
+    /// writes itself.
+    fn derived_bytes_max(&self, commands: &[u8]) -> u64 {
+        let engine = self.engine.metadata();
+        // The expected size of each key that has been written.
+        let (mut sizes, mut total) = (BTreeMap::<_, u64>::new(), 0_u64);
+        CommandList::for_each(commands, |PartCommand { db, args, .. }| {
+            let Some(command) = engine.resolve(&args).filter(|it| it.is_write()) else { return };
+            let mut bytes: u64 = args.from(1).map(|arg| arg.len() as u64).sum();
+            let mut target = None;
+            command.find_key(&args, |index, access| {
+                let name = args.get(index);
+                if access != KeyAccess::OVERWRITE {
+                    let size = sizes.get(&(db, name.to_vec())).copied();
+                    bytes = bytes.saturating_add(size.unwrap_or(engine.key_bytes(db, name) as u64));
+                }
+                target = access.writes().then_some(index).or(target);
+                false
+            });
+            if derives_value(command) {
+                let factor = if command.spec.group == Group::SortedSet { EXPANSION_MAX } else { 2 };
+                total = total.saturating_add(bytes.saturating_mul(factor));
+            } else if let MemoryGrowth::ExtendsString(len) = command.spec.growth {
+                bytes = bytes.max(len(engine.settings(), &args).unwrap_or(0) as u64);
+            }
+            let db = command.target_database(&args).unwrap_or(db);
+            sizes.extend(target.map(|index| ((db, args.get(index).to_vec()), bytes)));
+        });
+        total
+    }
+
     fn check_ownership(&self, lock: &Lock, locks: &LockSet) -> Checked {
         let (engine, cluster) = (self.engine.metadata(), self.shard.cluster());
         let (placement, keys) = (engine.placement(), || LockedKey::decode_all(&lock.keys));
