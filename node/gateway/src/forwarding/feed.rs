@@ -10,7 +10,6 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use quoris_engine::effects::EventClass;
 use quoris_forwarding::leader::Stream;
 use quoris_proto::forwarding as wire;
@@ -80,26 +79,9 @@ pub(crate) fn notify(gateway: &Gateway, class: EventClass, event: &str, db: u16,
             class,
             (event, db, key),
             |channel, payload| {
-                send_notification(gateway, &mut stream, channel, payload);
+                gateway.send_notification(&mut stream, channel, payload);
             },
         );
-    }
-}
-
-/// Sends a notification that the log does not produce, so the gateways of this shard need it too.
-pub(crate) fn notify_other_gateways(gateway: &Gateway, channel: &[u8], payload: &[u8]) {
-    for stream in gateway.inbound_streams.borrow().values() {
-        let stream = &mut *stream.borrow_mut();
-        if stream.is_confirmed() && stream.node() != gateway.cluster.view.raft_id() {
-            send_notification(gateway, stream, channel, payload);
-        }
-    }
-}
-
-fn send_notification(gateway: &Gateway, stream: &mut Stream, channel: &[u8], payload: &[u8]) {
-    if gateway.pubsub.is_interested(stream.node(), channel) {
-        let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
-        stream.publish(wire::Publication { channel, payload, sharded: false, position: None });
     }
 }
 

@@ -298,7 +298,10 @@ impl<'a> Extent<'a> {
                 _ => for_each_key(entry, &args, |index| add(db, index)),
             }
             extent.may_be_unsupported |= entry.multi_role == MultiRole::Queued
-                && (!has_keys || entry.has_handler || entry.command.spec.group == Group::Stream);
+                && (!has_keys
+                    || entry.has_handler
+                    || entry.observes_data
+                    || entry.command.spec.group == Group::Stream);
             if !has_keys {
                 extent.add_keyless(entry, db, colocation);
             } else if check_sort_pattern_slots(colocation, db, entry.command, &args).is_err() {

@@ -11,6 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
+use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quoris_cluster::{Cluster, GatewayConditions, Route, Verdict};
 use quoris_config::{Config, MaxMemoryPolicy};
@@ -19,6 +20,7 @@ use quoris_engine::{Args, CommandError, ReadParams, Result};
 use quoris_env::Clock;
 use quoris_forwarding::gateway::Forwarder;
 use quoris_forwarding::leader;
+use quoris_proto::forwarding::Publication;
 use quoris_resp::{Limits, Writer};
 use quoris_shard_api::{CommandInfo, ShardService, UnblockReason};
 use tokio::sync::Notify;
@@ -349,6 +351,34 @@ impl Gateway {
                 executed.db,
                 self.expiry_ms(self.service.now_ms()),
             );
+        }
+    }
+
+    /// Publishes the key misses of a read here and on the other gateways. The log does not produce
+    /// them, so those of this shard need them too.
+    #[cold]
+    pub(crate) fn notify_misses(&self, entry: &CommandInfo, args: &Args<'_>, db: u16, now_ms: u64) {
+        let relay = |channel: &[u8], payload: &[u8]| {
+            for stream in self.inbound_streams.borrow().values() {
+                let stream = &mut *stream.borrow_mut();
+                if stream.is_confirmed() && stream.node() != self.cluster.view.raft_id() {
+                    self.send_notification(stream, channel, payload);
+                }
+            }
+        };
+        self.notifications.notify_misses(entry, args, db, &*self.service, now_ms, relay);
+    }
+
+    /// Sends a keyspace notification to the gateway of `stream`, if it has a subscriber for it.
+    pub(crate) fn send_notification(
+        &self,
+        stream: &mut leader::Stream,
+        channel: &[u8],
+        payload: &[u8],
+    ) {
+        if self.pubsub.is_interested(stream.node(), channel) {
+            let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
+            stream.publish(Publication { channel, payload, sharded: false, position: None });
         }
     }
 

@@ -12,10 +12,8 @@ use quoris_config::{Config, KeyspaceEvents};
 use quoris_engine::Args;
 use quoris_engine::effects::EventClass;
 use quoris_engine::{KeyState, Run};
-use quoris_shard_api::CommandInfo;
+use quoris_shard_api::{CommandInfo, Reads};
 
-use crate::forwarding::feed;
-use crate::gateway::Gateway;
 use crate::pubsub::Hub;
 use crate::session::{Kind, Session};
 
@@ -146,18 +144,18 @@ impl Notifications {
             });
         }
     }
-}
 
-impl Gateway {
     /// Publishes `keymiss` for each missing key that a read command accessed, unless the read ran
-    /// while a log entry was being applied. Keys that expire by `now_ms` are missing.
-    #[cold]
+    /// while a log entry was being applied. Keys that expire by `now_ms` are missing. Also calls
+    /// `relay` with the channel and the payload of each message.
     pub(crate) fn notify_misses(
         &self,
         definition: &CommandInfo,
         args: &Args<'_>,
         db: u16,
+        shard: &dyn Reads,
         now_ms: u64,
+        mut relay: impl FnMut(&[u8], &[u8]),
     ) {
         let name = definition.container.unwrap_or(definition.command.spec.name);
         if !matches!(definition.command.run, Run::Read(_)) || NO_KEYMISS_COMMANDS.contains(&name) {
@@ -166,16 +164,12 @@ impl Gateway {
         // The closure always returns false, so that every key is visited.
         definition.any_key(args, |index| {
             let key = args.get(index);
-            let state = self.service.key_state(db, key, now_ms);
+            let state = shard.key_state(db, key, now_ms);
             if matches!(state, Some(KeyState::Missing | KeyState::Expired)) {
-                encode_messages(
-                    self.notifications.events(),
-                    ("keymiss", db, key),
-                    |channel, payload| {
-                        self.notifications.hub.deliver(Kind::Channel, (channel, payload), None);
-                        feed::notify_other_gateways(self, channel, payload);
-                    },
-                );
+                encode_messages(self.events.get(), ("keymiss", db, key), |channel, payload| {
+                    self.hub.deliver(Kind::Channel, (channel, payload), None);
+                    relay(channel, payload);
+                });
             }
             false
         });
