@@ -21,6 +21,7 @@ MINUTES ?= 60
 ARGS ?=
 ARTIFACTS ?=
 BUILD ?= release
+SIM_BUILD ?= sim
 
 # The reference servers and the test runner, from `make tools`.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -124,7 +125,7 @@ instructions: tools ## Check the instructions per request against their budgets 
 	.ci/instructions $(BUILD)
 
 sim: ## Run the deterministic cluster simulation; SEEDS=100 (count) FROM=7 (first seed) PROFILE=name ARGS=--help
-	$(CARGO) run --profile sim --locked -p quoris-simulation --bin simulate -- --seeds $(SEEDS) --from $(FROM) $(PROFILE:%=--profile %) $(ARGS)
+	$(CARGO) run --profile $(SIM_BUILD) --locked -p quoris-simulation --bin simulate -- --seeds $(SEEDS) --from $(FROM) $(PROFILE:%=--profile %) $(ARGS)
 
 coverage: ## Measure the line coverage of bus, consensus, shard and cluster under the simulation; SEEDS=200
 	simulation/coverage --seeds $(SEEDS) --from $(FROM)
