@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use quoris_engine::keyspace::Placement;
+use quoris_engine::scripting::EvaluatedScripts;
 use quoris_engine::sessions::{SessionChange, SessionTable};
 use quoris_engine::transactions::Record;
 use quoris_engine::{
@@ -185,6 +186,9 @@ pub trait Reads {
 
     /// Returns the state of a key at `now_ms`, or `None` while an entry is being applied.
     fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyState>;
+
+    /// Returns the scripts that this node has forwarded, or `None` while an entry is being applied.
+    fn evaluated_scripts(&self) -> Option<Rc<EvaluatedScripts>>;
 
     /// Whether keys are removed in the background when they expire.
     fn expires_actively(&self) -> bool;

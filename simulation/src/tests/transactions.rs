@@ -134,6 +134,22 @@ fn a_silent_shard_fails_only_its_commands_of_a_pipeline() {
     }
 }
 
+#[test]
+fn a_transaction_that_times_out_does_not_fail_the_next_command() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, stopped) = start_three_shards(clock);
+    harness.send_to(gateway, &["CONFIG", "SET", "standalone-timeout", "2000"]);
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+    set_isolated(&mut harness, &[stopped], true);
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        let replies = client.pipeline(b"MSET b 1 c 1\r\nINCR a\r\n", 2).await.unwrap();
+        assert!(replies[0].as_error().is_some(), "{replies:?}");
+        assert_eq!(replies[1].as_integer(), Some(1), "{replies:?}");
+    });
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+}
+
 fn assert_pipeline_survives(timeout_ms: &'static str, stop: fn(&mut Harness, usize)) {
     let clock = &SystemClock::simulate();
     let (mut harness, gateway, stopped) = start_three_shards(clock);

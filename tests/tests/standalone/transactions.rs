@@ -123,10 +123,14 @@ fn a_script_of_one_eval_can_be_called_on_every_shard() {
         ("MULTI; RUN c; RUN c; EXEC", "[2 3]"),
         ("MULTI; RUN b; RUN c; EXEC", "[2 4]"),
     ] {
-        client.call(&format!("SCRIPT FLUSH; EVAL {script} 1 a"));
+        client.call("SCRIPT FLUSH");
+        client.call(&format!("EVAL {script} 1 a"));
         assert!(client.call(&expand(commands)).ends_with(replies), "{commands}");
     }
     assert!(client.call(&expand("SCRIPT FLUSH; RUN a")).starts_with("OK; NOSCRIPT"));
+    client.call(&format!("EVAL {script} 1 a"));
+    connect(&cluster, 1).call("SCRIPT FLUSH");
+    assert!(client.call(&expand("RUN b")).starts_with("NOSCRIPT"));
 }
 
 #[test]
@@ -163,10 +167,12 @@ fn every_gateway_gets_the_key_misses_of_all_shards() {
     let cluster = start(2, 3, &["--notify-keyspace-events", "Em"]);
     let mut subscriber = connect(&cluster, cluster.followers_of("a")[0]);
     subscriber.call("SUBSCRIBE __keyevent@0__:keymiss");
-    connect(&cluster, 0).call("MGET a b");
-    let mut messages = [(); 2].map(|()| subscriber.read(1));
-    messages.sort();
-    assert!(messages[0].ends_with(" a]") && messages[1].ends_with(" b]"), "{messages:?}");
+    for command in ["MGET a b", "SUNION a b"] {
+        connect(&cluster, 0).call(command);
+        let mut messages = [(); 2].map(|()| subscriber.read(1));
+        messages.sort();
+        assert!(messages[0].ends_with(" a]") && messages[1].ends_with(" b]"), "{messages:?}");
+    }
 }
 
 #[test]

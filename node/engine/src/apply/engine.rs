@@ -24,7 +24,7 @@ use crate::command::propagation::{
     self, BufferMark, PropagationNotes, ReplicationBuffer, ReplicationStream,
 };
 use crate::command::scripting::{
-    Caller, ReadOnlyReason, ScriptControl, ScriptHooks, ScriptHost, Scripting,
+    Caller, EvaluatedScripts, ReadOnlyReason, ScriptControl, ScriptHooks, ScriptHost, Scripting,
 };
 use crate::command::spec::Group;
 use crate::command::{Args, Command, CommandTable, PreparedKey, Run, find_subcommand};
@@ -243,6 +243,10 @@ impl Engine {
             updates_access: params.updates_access,
             in_script: false,
         }
+    }
+
+    pub fn evaluated_scripts(&self) -> Rc<EvaluatedScripts> {
+        Rc::clone(&self.scripting.evaluated)
     }
 
     /// Drops the scripts that are cached on this node only. Called when the node becomes leader,

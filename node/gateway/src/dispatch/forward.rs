@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quoris_engine::scripting::{EvaluatedScripts, Script};
+use quoris_engine::scripting::Script;
 use quoris_engine::spec::Group;
 use quoris_engine::{Args, Run};
 use quoris_forwarding::gateway::{Client, Effect, ForwardedTransaction, Part, UnitKind};
@@ -103,11 +103,12 @@ impl Runner<'_> {
         if entry.command.spec.group != Group::Scripting {
             return None;
         }
-        let scripts = &mut *self.gateway.evaluated_scripts.borrow_mut();
+        let scripts = self.gateway.service.evaluated_scripts()?;
         let is_on_one_shard = self.gateway.routing.is_single_shard()
             || self.gateway.cluster.view.topology().colocation().database_slot(db).is_some();
         match entry.command.spec.name {
-            "flush" if entry.container == Some("script") => *scripts = EvaluatedScripts::default(),
+            // Later commands of the pipeline are forwarded before this node has applied it.
+            "flush" if entry.container == Some("script") => scripts.clear(),
             _ if is_on_one_shard => {}
             "eval" | "eval_ro" => scripts.insert(&args[1]),
             "evalsha" | "evalsha_ro" => return scripts.find(&args[1]),

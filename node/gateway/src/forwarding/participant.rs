@@ -108,7 +108,11 @@ fn observe(gateway: &Gateway, commands: &[u8], reports_misses: bool) {
         return;
     }
     CommandList::for_each(commands, |PartCommand { db, args, .. }| {
-        let Some(entry) = gateway.registry.find(&args) else { return };
+        let Some(entry) = gateway.registry.find(&args) else {
+            // It loads a copy for the gateway.
+            let load = gateway.registry.find_internal(&args).filter(|_| reports_misses);
+            return load.into_iter().for_each(|it| gateway.notify_misses(it, &args, db, 0));
+        };
         if tracks_usage {
             let bytes_in = args.from(0).map(|arg| arg.len() as u64).sum();
             let usage = ResourceUsage { bytes_in, ..ResourceUsage::default() };

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quoris_cluster::{Cluster, GatewayConditions, Route, Verdict};
 use quoris_config::{Config, MaxMemoryPolicy};
-use quoris_engine::scripting::{EvaluatedScripts, ScriptHooks};
+use quoris_engine::scripting::ScriptHooks;
 use quoris_engine::{Args, CommandError, ReadParams, Result};
 use quoris_env::Clock;
 use quoris_forwarding::gateway::Forwarder;
@@ -76,8 +76,6 @@ pub struct Gateway {
     pub contended: CrossSlotStats,
     /// The requests that have copied large values.
     pub large_copies: CrossSlotStats,
-    /// The scripts that standalone clients have sent to one of several shards.
-    pub(crate) evaluated_scripts: RefCell<EvaluatedScripts>,
     /// On the leader, the streams of gateways by session.
     pub(crate) inbound_streams: RefCell<BTreeMap<u64, Rc<RefCell<leader::Stream>>>>,
     pub acl: Acl,
@@ -245,7 +243,6 @@ impl Gateway {
                 cross_slot: CrossSlotStats::default(),
                 contended: CrossSlotStats::default(),
                 large_copies: CrossSlotStats::default(),
-                evaluated_scripts: RefCell::default(),
                 inbound_streams: RefCell::default(),
                 config,
                 registry,

@@ -2,12 +2,14 @@
 //! of a key, or a type through which one can be reached.
 
 use std::cell::{Ref, RefMut};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use quoris_engine::ScriptingStats;
 use quoris_engine::SentScripts;
 use quoris_engine::growth::Estimate;
 use quoris_engine::keyspace::{DefragCursor, Placement};
+use quoris_engine::scripting::EvaluatedScripts;
 use quoris_engine::sessions::SessionTable;
 use quoris_engine::transactions::TransactionTable;
 use quoris_engine::{
@@ -60,6 +62,7 @@ impl<'e> Metadata<'e> {
         ) -> Victims;
         fn has_irreversible_writes() -> bool;
         fn is_read_only_script(command: &Command, args: &Args<'_>) -> bool;
+        fn evaluated_scripts() -> Rc<EvaluatedScripts>;
         fn clear_local_scripts();
         fn scripting_stats() -> ScriptingStats;
         fn scripts_to_send(sent: &mut SentScripts) -> Vec<(Vec<u8>, bool)>;

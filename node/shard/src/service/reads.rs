@@ -1,6 +1,9 @@
 //! Reads outside a batch, and the memory limits of clients.
 
+use std::rc::Rc;
+
 use quoris_engine::commands::sort_pattern_acl_error;
+use quoris_engine::scripting::EvaluatedScripts;
 use quoris_engine::spec::Group;
 use quoris_engine::{Args, KeyHasher, KeyState, PrefetchTarget, ReadParams, Result};
 use quoris_resp::Writer;
@@ -81,6 +84,10 @@ impl<F: Frontend> Reads for Service<F> {
 
     fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyState> {
         self.engine.key_state(db, key, now_ms)
+    }
+
+    fn evaluated_scripts(&self) -> Option<Rc<EvaluatedScripts>> {
+        Some(self.engine.try_metadata().ok()?.evaluated_scripts())
     }
 
     fn expires_actively(&self) -> bool {

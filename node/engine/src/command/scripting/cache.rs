@@ -10,7 +10,7 @@
 
 use alloc::rc::Rc;
 use alloc::vec::Vec;
-use core::cell::Cell;
+use core::cell::{Cell, RefCell};
 
 use super::{Script, ScriptFlags, Sha};
 use indexmap::IndexMap;
@@ -164,22 +164,27 @@ impl ScriptCache {
 
 /// The sources of recent `EVAL` commands, for a node that only forwards them.
 #[derive(Debug, Default)]
-pub struct EvaluatedScripts(ScriptCache);
+pub struct EvaluatedScripts(RefCell<ScriptCache>);
 
 impl EvaluatedScripts {
     /// Ignores a source that has an invalid shebang, or is larger than the whole cache.
-    pub fn insert(&mut self, source: &[u8]) {
+    pub fn insert(&self, source: &[u8]) {
+        let mut cache = self.0.borrow_mut();
         if source.len() <= EVAL_BYTES_MAX
-            && self.0.touch(&Sha::digest(source)).is_none()
+            && cache.touch(&Sha::digest(source)).is_none()
             && let Ok(script) = Script::new(source)
         {
-            self.0.insert_evaluated_local(Rc::new(script));
+            cache.insert_evaluated_local(Rc::new(script));
         }
     }
 
     /// Looks up a SHA-1 in hexadecimal.
     pub fn find(&self, sha: &[u8]) -> Option<Rc<Script>> {
-        self.0.touch(&Sha::parse(sha)?)
+        self.0.borrow().touch(&Sha::parse(sha)?)
+    }
+
+    pub fn clear(&self) {
+        self.0.take();
     }
 }
 

@@ -243,6 +243,8 @@ pub(crate) struct Scripting {
     pub cache: ScriptCache,
     /// Scripts that reached this node only through reads. Not replicated.
     pub local_cache: RefCell<ScriptCache>,
+    /// Not replicated. It is kept here so that a `SCRIPT FLUSH` through any gateway clears it.
+    pub evaluated: Rc<EvaluatedScripts>,
     /// Replicated.
     pub functions: Functions,
     /// State of the script that is running as a read.
@@ -332,6 +334,7 @@ impl Scripting {
     pub(crate) fn flush_scripts(&mut self) {
         self.cache = ScriptCache::default();
         *self.local_cache.get_mut() = ScriptCache::default();
+        self.evaluated.clear();
         if let Some(host) = self.host.get_mut() {
             host.reset();
         }

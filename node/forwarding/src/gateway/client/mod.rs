@@ -117,6 +117,8 @@ struct Pipeline {
     interrupted: Option<Interruption>,
     /// It has waited for too long. Its remaining units run only if they need not wait.
     has_timed_out: bool,
+    /// How many transactions across shards have timed out since the last one that completed.
+    transaction_timeouts: u8,
     /// A [`Failure`] has been delivered.
     has_failed: bool,
 }

@@ -9,6 +9,10 @@ use super::{Client, Environment, PIPELINE_UNITS_MAX, Phase, Pipeline, Route, Tar
 use crate::gateway::Forwarder;
 use crate::gateway::unit::{Effect, Failure, Unit, UnitKind};
 
+/// After this many timeouts in a row, a pipeline starts no further transaction across shards. A slow
+/// shard could otherwise delay each of its units for as long.
+const TIMEOUTS_MAX: u8 = 3;
+
 impl Client {
     /// Submits the first unit, whose keys are on several shards.
     pub(super) fn submit_first(
@@ -17,6 +21,9 @@ impl Client {
         env: &impl Environment,
     ) -> Result<(), Effect> {
         let (unit, pipeline) = (&self.units[0], &self.pipeline);
+        if pipeline.transaction_timeouts >= TIMEOUTS_MAX {
+            return Err(Effect::Fail(Failure::NotExecuted));
+        }
         let options = Options {
             watched: unit.kind.watch().iter().flat_map(|it| it.shards()).collect(),
             blocks_since: pipeline.started_at.filter(|_| self.blocking_command().is_some()),
@@ -48,7 +55,9 @@ impl Client {
     ) -> bool {
         let has_unsent = self.units.iter().any(|unit| unit.needs_leader() && !unit.is_sent);
         // After a timeout, each unit depends only on its own shards.
-        let Pipeline { has_caching_override, has_timed_out, .. } = self.pipeline;
+        let Pipeline { has_caching_override, has_timed_out, transaction_timeouts, .. } =
+            self.pipeline;
+        let has_timed_out = has_timed_out || transaction_timeouts > 0;
         if !has_unsent || !env.has_transactions() || has_caching_override || has_timed_out {
             return false;
         }
@@ -115,7 +124,7 @@ impl Client {
         match outcome {
             Outcome::Done { replies: Some(replies), publisher, .. } => {
                 self.pipeline.failed_leaders.clear();
-                self.pipeline.held_since = None;
+                (self.pipeline.held_since, self.pipeline.transaction_timeouts) = (None, 0);
                 self.answer_sent_units(replies.into());
                 // No later message of the client may overtake those in the log.
                 if let Some(shard) = publisher.filter(|it| forwarder.is_connected(*it)) {
@@ -142,10 +151,9 @@ impl Client {
                 self.abandon_sent_units(forwarder);
             }
             Outcome::TimedOut => {
-                // A slow shard may otherwise delay each of the remaining units for as long.
-                if std::mem::replace(&mut self.pipeline.has_timed_out, true) {
-                    self.time_out(forwarder);
-                } else if self.sent_units().count() == 1 {
+                self.pipeline.has_timed_out = true;
+                self.pipeline.transaction_timeouts += 1;
+                if self.sent_units().count() == 1 {
                     self.abandon_sent_units(forwarder);
                 }
             }
