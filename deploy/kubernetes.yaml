@@ -271,7 +271,7 @@ spec:
         app.kubernetes.io/version: "0.1.0-rc.2"
         app.kubernetes.io/managed-by: Helm
       annotations:
-        checksum/config: b72ad8e22a52595af7fcf8acef9a29879847ad41b25aeaf97703a8b91f688be0
+        checksum/config: 1d51d089208c518f84775128db1817ef3757b3b7d11595e14fe64bf446ae35fd
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
