@@ -92,6 +92,8 @@ impl Client for TestClient {
 struct TestNode {
     /// If set, the data exceeds this limit whatever is evicted.
     memory_limit: Cell<Option<MemoryLimit>>,
+    /// Of a capacity of 1 GiB.
+    used_bytes: Cell<u64>,
     /// The events of the keyspace notifications that were published.
     notifications: RefCell<Vec<String>>,
 }
@@ -174,7 +176,8 @@ impl Host for TestNode {
     }
 
     fn process_memory(&self) -> ProcessMemory {
-        ProcessMemory { capacity_bytes: 1 << 30, used_bytes: 0, allocated_bytes: 0 }
+        let used_bytes = self.used_bytes.get();
+        ProcessMemory { capacity_bytes: 1 << 30, used_bytes, allocated_bytes: used_bytes }
     }
 
     fn allows_background_writes(&self) -> bool {
@@ -532,6 +535,33 @@ fn overdue_write_that_exceeds_the_hard_limit_is_rejected() {
             assert_eq!(shard.service.admit(request, value.len(), true), Admission::Reject);
         });
         shard.syncs.release();
+    });
+}
+
+#[test]
+fn transaction_is_rolled_back_if_an_earlier_write_takes_its_memory() {
+    with_shard(async |shard| {
+        // Writes may use half of the free memory, which is enough for one large string.
+        shard.node.used_bytes.set((1 << 30) - (16 << 20));
+        shard.service.note_allocation(usize::MAX);
+        let earlier = ["SETRANGE", "earlier", "6000000", "x"];
+        shard.with_request(&earlier, |request| {
+            assert_eq!(shard.service.admit(request, 64, false), Admission::Admit);
+        });
+        shard.submit(&TestClient::new(1), &earlier);
+
+        let mut transaction = Transaction::default();
+        (transaction.needs_budget, transaction.is_denyoom) = (true, true);
+        for command in [&["SET", "small", "1"][..], &["SETRANGE", "large", "6000000", "x"]] {
+            shard.with_request(command, |it| transaction.push(it, ItemKind::Write));
+        }
+        assert_eq!(shard.service.admit_transaction(&transaction, true), Admission::Admit);
+        shard.with_request(&["DBSIZE"], |exec| {
+            shard.service.submit_transaction(&TestClient::new(2), &transaction, exec, &|_| None)
+        });
+        shard.settle().await;
+        assert_eq!(shard.read(&["EXISTS", "earlier"]), ":1\r\n");
+        assert_eq!(shard.read(&["EXISTS", "small", "large"]), ":0\r\n");
     });
 }
 

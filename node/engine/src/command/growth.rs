@@ -34,7 +34,7 @@ const REPLY_OVERHEAD: usize = 16;
 
 /// The smallest budget in bytes, so that a full shard still runs small scripts and lets consumers
 /// drain streams.
-pub(crate) const BUDGET_MIN: u64 = 256 << 10;
+pub const BUDGET_MIN: u64 = 256 << 10;
 
 /// The most elements that one command may visit because its arguments repeat: a few seconds of
 /// work.

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quoris_engine::growth::{Estimate, MemoryGrowth};
+use quoris_engine::growth::{BUDGET_MIN, Estimate, MemoryGrowth};
 use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Args, Command};
 use quoris_resp::encode_command;
@@ -39,6 +39,9 @@ pub(super) enum BudgetScope {
     Command,
     /// A transaction or a script. Once it has begun, only the process limit can stop it.
     Atomic,
+    /// The parts of transactions across shards, which cannot be rolled back. They get what was
+    /// reserved for them even if the free memory has dropped since, and may use some of the reserve.
+    Parts,
 }
 
 /// The estimate for the writes of a transaction. Each of theirs is relative to the applied state, so
@@ -131,21 +134,28 @@ impl<F: Frontend> Service<F> {
 
     /// Whether one of several writes might exhaust the budget of an admitted transaction. It must
     /// then be executed before it is proposed, like a script, so that it can be rolled back.
+    ///
+    /// The writes in flight share that budget, and can enlarge the keys of the transaction.
     pub(super) fn may_fail_in_part(&self, transaction: &Transaction) -> bool {
         let engine = self.engine.metadata();
         let (mut write_count, mut unpredictable_count, mut is_unbounded) = (0, 0, false);
-        let mut source_bytes = transaction.bytes() as u64;
+        let open_batch = self.open_batch.borrow();
+        let request_bytes = transaction.bytes()
+            + open_batch.payload_bytes()
+            + self.pending_batches.borrow().request_bytes();
+        let mut source_bytes = request_bytes as u64 + self.reserved_bytes();
         for (_, request) in transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write) {
             let (command, args) = (self.command(request.command_index).command, request.args);
             write_count += 1;
             let growth = command.spec.growth;
             is_unbounded |= matches!(growth, MemoryGrowth::Unbounded);
-            let is_exact =
-                matches!(growth, MemoryGrowth::ExtendsString(_) | MemoryGrowth::AppendsToString);
-            if is_exact {
-                source_bytes += engine.estimate_growth(request.db, command, &args).max;
-            } else if growth.needs_budget(&args) {
-                unpredictable_count += 1;
+            if growth.needs_budget(&args) {
+                match growth {
+                    MemoryGrowth::ExtendsString(_) | MemoryGrowth::AppendsToString => {
+                        source_bytes += engine.estimate_growth(request.db, command, &args).max;
+                    }
+                    _ => unpredictable_count += 1,
+                }
                 command.find_key(&args, |index, _| {
                     source_bytes += engine.key_bytes(request.db, args.get(index)) as u64;
                     false
@@ -153,8 +163,10 @@ impl<F: Frontend> Service<F> {
             }
         }
         // The result of each write can be the source of the next.
-        let bytes_max = source_bytes.saturating_mul(unpredictable_count * EXPANSION_MAX);
-        write_count > 1 && (is_unbounded || bytes_max > self.accountant.write_bytes_max())
+        let bytes_max = source_bytes.saturating_mul((1 + unpredictable_count) * EXPANSION_MAX);
+        let total = open_batch.memory_budget.unwrap_or(0);
+        let available_bytes = total.saturating_sub(engine.charged_bytes() + BUDGET_MIN);
+        write_count > 1 && (is_unbounded || bytes_max > available_bytes)
     }
 
     fn estimate(&self, transaction: &Transaction) -> Estimate {
@@ -236,9 +248,7 @@ impl<F: Frontend> Service<F> {
         budget: Option<BudgetScope>,
         is_overdue: bool,
     ) -> Admission {
-        let reserved =
-            self.batch_reservations() + self.transactions.participant.borrow().reserved_bytes();
-        match self.shard.admission.admit(estimate, reserved, is_overdue) {
+        match self.shard.admission.admit(estimate, self.reserved_bytes(), is_overdue) {
             Admission::Admit => {}
             refusal => return refusal,
         }
@@ -248,6 +258,11 @@ impl<F: Frontend> Service<F> {
         self.open_batch.borrow_mut().reserved_bytes +=
             estimate.max.min(self.shard.admission.writable_bytes());
         Admission::Admit
+    }
+
+    /// The memory that all admitted writes may still allocate.
+    fn reserved_bytes(&self) -> u64 {
+        self.batch_reservations() + self.transactions.participant.borrow().reserved_bytes()
     }
 
     /// The memory that the open batch and those in flight may allocate.
@@ -276,6 +291,10 @@ impl<F: Frontend> Service<F> {
         self.charged_total_after(match scope {
             BudgetScope::Command => self.shard.admission.writable_bytes(),
             BudgetScope::Atomic => self.accountant.write_bytes_max(),
+            BudgetScope::Parts => self
+                .reserved_bytes()
+                .saturating_add(self.accountant.headroom())
+                .saturating_add(self.accountant.element_bytes_max() as u64),
         })
     }
 
@@ -286,7 +305,8 @@ impl<F: Frontend> Service<F> {
     /// Appends the command that sets the budget to `total`.
     pub(super) fn encode_budget(&self, total: u64, out: &mut Vec<u8>) {
         let script_limit = self.accountant.script_memory_limit() as u64;
-        let numbers = [total, script_limit, self.charged_total_after(self.accountant.headroom())];
+        let process_total = total.max(self.charged_total_after(self.accountant.headroom()));
+        let numbers = [total, script_limit, process_total];
         let [total, script_limit, process_total] = numbers.map(|number| number.to_string());
         let args =
             [BUDGET_COMMAND, total.as_bytes(), script_limit.as_bytes(), process_total.as_bytes()];

@@ -88,10 +88,11 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         for (_, Request { command_index, args, db, .. }) in transaction.requests() {
             self.reserve_reply(self.command(command_index), &args, db, usize::MAX);
         }
-        let mut open_batch = self.open_batch.borrow_mut();
-        open_batch.has_scripts |= transaction.has_scripts
+        let has_scripts = transaction.has_scripts
             || transaction.has_leader_only_read && client.forwarded_request().is_some()
             || transaction.needs_budget && self.may_fail_in_part(transaction);
+        let mut open_batch = self.open_batch.borrow_mut();
+        open_batch.has_scripts |= has_scripts;
         let first_item = open_batch.items.len();
         open_batch.push_transaction(client, transaction, exec, rejection_for);
         drop(open_batch);

@@ -218,7 +218,7 @@ impl<F: Frontend> Service<F> {
             // The wrong clock of another shard must not outlast its reset here.
             let causal_time_ms = entry.causal_time_ms.min(now_ms + TIME_DIFFERENCE_MS_MAX);
             Record::Time(causal_time_ms).encode(&mut payload);
-            self.encode_budget(self.current_budget(BudgetScope::Atomic), &mut payload);
+            self.encode_budget(self.current_budget(BudgetScope::Parts), &mut payload);
             payload.reserve_exact(records.len());
             payload.extend(records);
             self.eviction

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quoris_bus::ForwardedId;
 use quoris_engine::error::{DB_OUT_OF_RANGE, OUT_OF_MEMORY, REPLY_TOO_LARGE, SYNTAX};
-use quoris_engine::growth::MemoryGrowth;
+use quoris_engine::growth::{BUDGET_MIN, MemoryGrowth};
 use quoris_engine::sessions::RequestId;
 use quoris_engine::spec::{Flags, Group, KeyAccess};
 use quoris_engine::transactions::{CommandList, PartCommand, request_id};
@@ -20,6 +20,9 @@ use tokio::time::Instant;
 
 use crate::service::admission::{EXPANSION_MAX, EstimateSum};
 use crate::service::{Batch, Service};
+
+/// A compressed `DUMP` payload is assumed to become at most this many times larger.
+const DECOMPRESSION_MAX: u64 = 128;
 
 impl<F: Frontend> Replica for Service<F> {
     fn lock_set(&self, keys: &[u8]) -> LockSet {
@@ -87,6 +90,7 @@ impl<F: Frontend> Replica for Service<F> {
     ) -> Checked<Option<u64>> {
         let (mut sum, mut reply_bytes, mut derives_values) = (EstimateSum::default(), 0, false);
         let engine = self.engine.metadata();
+        let mut may_retain_memory = false;
         let mut is_denyoom = part.growth_bytes > 0 && !part.allows_oom;
         CommandList::for_each(&part.commands, |PartCommand { db, args, .. }| {
             let Some(command) = engine.resolve(&args) else { return };
@@ -94,6 +98,8 @@ impl<F: Frontend> Replica for Service<F> {
             reply_bytes += engine.estimate_reply_bytes(db, command, &args);
             is_denyoom |= command.spec.flags.has(Flags::DENYOOM);
             derives_values |= derives_value(command);
+            may_retain_memory |= matches!(command.spec.growth, MemoryGrowth::Unknown)
+                && !matches!(command.spec.group, Group::List | Group::SortedSet);
         });
         drop(engine);
         let (mut total, large_bytes) = (sum.total, CommandInfo::LARGE_REQUEST_BYTES as u64);
@@ -113,11 +119,18 @@ impl<F: Frontend> Replica for Service<F> {
         };
         (total.min, total.max) = (total.min + bytes, total.max + bytes);
         let in_flight_bytes = reserved_bytes + self.batch_reservations();
+        // A part cannot be rolled back, so only its admission keeps it within the process limit.
+        if may_retain_memory && self.accountant.write_bytes_max() < BUDGET_MIN {
+            return Err(rejection(&OUT_OF_MEMORY));
+        }
         if derives_values {
-            // A part cannot be rolled back, so its budget must be enough for the largest results.
             total.max = total.min.saturating_add(self.derived_bytes_max(&part.commands));
+        }
+        if derives_values || total.max > large_bytes {
             match self.accountant.write_bytes_max().checked_sub(total.max) {
                 Some(spare_bytes) if spare_bytes >= in_flight_bytes => {}
+                // An eviction may make room.
+                None if !derives_values => {}
                 Some(_) if !is_overdue => return Ok(None),
                 _ => return Err(rejection(&OUT_OF_MEMORY)),
             }
@@ -177,6 +190,9 @@ impl<F: Frontend> Service<F> {
                 false
             });
             if derives_value(command) {
+                if command.spec.name.starts_with("restore") {
+                    bytes = bytes.saturating_mul(DECOMPRESSION_MAX);
+                }
                 let factor = if command.spec.group == Group::SortedSet { EXPANSION_MAX } else { 2 };
                 total = total.saturating_add(bytes.saturating_mul(factor));
             } else if let MemoryGrowth::ExtendsString(len) = command.spec.growth {
