@@ -58,6 +58,7 @@ const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 struct ReplayReport {
     file: PathBuf,
     index: LogIndex,
+    #[serde(rename = "causal_time_ms")]
     time_ms: u64,
     next_ms: Option<u64>,
     reset_ms: Option<u64>,

@@ -390,7 +390,7 @@ pub async fn take_snapshot(
         .filter(|member| member.role == Role::Follower && status.report(&member.id).is_some());
     let mut last_error = None;
     for member in followers.chain([leader]) {
-        match take_snapshot_on(&member.endpoint(), shard, offset, connector).await {
+        match take_snapshot_on(status, &member.endpoint(), shard, offset, connector).await {
             Ok(snapshot) => return Ok(RemoteSnapshot { config, ..snapshot }),
             Err(error) => last_error = Some(error),
         }
@@ -412,7 +412,7 @@ async fn take_stale_snapshot(
         shard.members.iter().filter(|member| status.report(&member.id).is_some()).collect();
     members.sort_by_key(|member| Reverse(applied_index(member)));
     for member in members {
-        match take_snapshot_on(&member.endpoint(), shard, 0, connector).await {
+        match take_snapshot_on(status, &member.endpoint(), shard, 0, connector).await {
             Ok(snapshot) if snapshot.file.shard == shard.id => return Some(snapshot),
             Ok(_) | Err(_) => {}
         }
@@ -422,6 +422,7 @@ async fn take_stale_snapshot(
 
 /// Takes a snapshot on one node, at or after the log offset `offset`.
 async fn take_snapshot_on(
+    status: &ClusterStatus,
     address: &Endpoint,
     shard: &Shard,
     offset: i64,
@@ -429,7 +430,12 @@ async fn take_snapshot_on(
 ) -> CliResult<RemoteSnapshot> {
     let mut node = Connection::open(address, connector).await?;
     let offset = offset.to_string();
-    let reply = node.call_with_timeout(&["CLUSTER", "BACKUP", &offset], SNAPSHOT_TIMEOUT).await?;
+    // Nodes that support only the first version reject this argument.
+    let version =
+        (status.cluster_version() >= Some(TRANSACTIONS)).then(|| TRANSACTIONS.to_string());
+    let mut command = vec!["CLUSTER", "BACKUP", &offset];
+    command.extend(version.as_deref());
+    let reply = node.call_with_timeout(&command, SNAPSHOT_TIMEOUT).await?;
     let parse = |reply: &Reply| {
         let number = |name| reply.field(name)?.text()?.parse::<u64>().ok();
         let text = |name| reply.field(name)?.text();

@@ -60,7 +60,9 @@ pub struct ReplayReport {
     pub file: PathBuf,
     /// The index of the last applied entry.
     pub index: LogIndex,
-    /// The Unix time of the last applied batch of writes.
+    /// The causal time of the last applied batch of writes. A `cluster-cli` that would ignore
+    /// `prepared` expects another name, and so rejects the report.
+    #[serde(rename = "causal_time_ms")]
     pub time_ms: u64,
     /// The time of the first batch after the target time, if the replay reached one.
     pub next_ms: Option<u64>,
@@ -298,7 +300,7 @@ impl ReplayState {
     fn apply_batch(&mut self, record: &Record) -> anyhow::Result<bool> {
         let Record { index, term, stamp, .. } = *record;
         let is_supported = stamp.engine_version <= ENGINE_VERSION;
-        ensure!(is_supported, "entry {index} was written by a newer release: use its quoris-node");
+        ensure!(is_supported, "entry {index} was written by a newer release: use its programs");
         let quoris_storage::Stamp { now_ms, seed, engine_version } = stamp;
         let stamp = Stamp { now_ms, seed, engine_version };
         self.engine.set_term(term);

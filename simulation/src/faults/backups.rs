@@ -8,6 +8,7 @@ use std::time::Duration;
 use quoris_consensus::GroupStatus;
 use quoris_resp::Reply;
 use quoris_types::LogIndex;
+use quoris_types::version::TRANSACTIONS;
 use tokio::time::timeout;
 
 use super::{Fault, pick_index};
@@ -111,7 +112,8 @@ async fn download(leader: &str, source: &str) -> io::Result<Vec<u8>> {
     let info = connect(leader).await?.query(&["CLUSTER", "BACKUPINFO"]).await?;
     let offset = integer_field(&info, "offset")?.to_string();
     let mut source = connect(source).await?;
-    let len = integer_field(&source.query(&["CLUSTER", "BACKUP", &offset]).await?, "bytes")?;
+    let snapshot = source.query(&["CLUSTER", "BACKUP", &offset, &TRANSACTIONS.to_string()]).await?;
+    let len = integer_field(&snapshot, "bytes")?;
     let mut bytes = Vec::new();
     while bytes.len() < len as usize {
         match source.query(&["CLUSTER", "BACKUPDATA", &bytes.len().to_string()]).await? {

@@ -15,6 +15,7 @@ use quoris_env::event_log::Event;
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 use quoris_storage::SnapshotFile;
+use quoris_types::version::TRANSACTIONS;
 use tokio::time::{Instant, sleep};
 
 use super::{extension_spec, failure, require_cluster};
@@ -38,6 +39,9 @@ const NOT_LEADER: CommandError =
 const UNFINISHED: CommandError = CommandError::fixed(
     "TRYAGAIN This node is not the leader, or has unfinished transactions across shards",
 );
+const OLD_CLIENT: CommandError = CommandError::fixed(
+    "ERR This backup could tear transactions across shards, use a newer cluster-cli",
+);
 const SNAPSHOT_FAILED: CommandError =
     CommandError::fixed("ERR The snapshot could not be written, see the node's log");
 const NO_BACKUP: CommandError =
@@ -52,12 +56,14 @@ enum BackupTransfer {
     Upload(Box<RdbToCommands>),
 }
 
-/// CLUSTER BACKUP offset
+/// `CLUSTER BACKUP offset [cluster-version]`
+///
+/// The client has prepared the backup for `cluster-version`, by default 1.
 pub(super) const BACKUP: NodeCommand = NodeCommand::new(
     Scope::Refused,
     extension_spec("backup", "Takes a snapshot of the shard, for this connection to fetch.")
         .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
-        .sub_args(&[integer("offset")])
+        .sub_args(&[integer("offset"), integer("cluster-version").optional()])
         .complexity("O(N) where N is the number of keys, concurrently with other commands"),
     start_backup,
 );
@@ -143,10 +149,14 @@ fn start_backup(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resu
         return Err(LAGGING);
     }
     let offset = options::bounded(&args[2], 0_u64.., error::OUT_OF_RANGE)?;
+    let version = args.try_get(3).map_or(Ok(1), options::integer)?;
     cx.defer(async move |cx| {
         let snapshot = snapshot_at(cx.server, offset).await?;
         let checksum = snapshot.checksum().map_err(|error| snapshot_read_error(&error))?;
         let preamble = snapshot.preamble().map_err(|error| snapshot_read_error(&error))?;
+        if version < TRANSACTIONS.into() && preamble.transaction_parts > 0 {
+            return Err(OLD_CLIENT);
+        }
         let meta = snapshot.meta();
         let checksum = format!("{checksum:016x}");
         let fields = [

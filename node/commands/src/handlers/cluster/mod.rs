@@ -148,7 +148,7 @@ const HELP: NodeCommand = NodeCommand::new(
 );
 
 const HELP_LINES: &[&str] = &[
-    "BACKUP <offset>",
+    "BACKUP <offset> [<cluster-version>]",
     "    Take a snapshot that covers the log up to <offset>, for this connection to fetch.",
     "    Sent by cluster-cli backup, as is BACKUPDATA.",
     "BACKUPDATA <position>",
