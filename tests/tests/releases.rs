@@ -76,3 +76,17 @@ fn archive_is_replayed() {
         assert_contents(&node, &release.join("data.digest"));
     }
 }
+
+#[test]
+fn finalize_forgets_the_requests_that_needed_colocation() {
+    let mut node = Node::prepare(&[], ARGUMENTS);
+    node.enable_standalone_port();
+    copy_dir(&Path::new(FIXTURES).join("0.1.0-rc.1/data"), &node.data_dir());
+    node.restart();
+    wait_for_reply(&node, "DEL none", "0");
+    assert_eq!(query_text(node.standalone_address(), "MSET a 1 b 1"), "OK");
+    let is_reported = || query_text(node.address(), "CLUSTER HEALTH").contains("mset");
+    assert!(is_reported());
+    query_text(node.address(), "CLUSTER FINALIZE");
+    wait::until("the request is no longer reported", || (!is_reported()).then_some(()));
+}

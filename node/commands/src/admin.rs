@@ -131,7 +131,7 @@ impl Server {
             unavailable: verdict.err().map(|reason| reason.to_string()),
             rejects_writes: write_rejection_reason.map(str::to_owned),
             sealed_slots: shard.sealed_slot_count(),
-            cross_slot: self.gateway.cross_slot.counts(topology.colocation()),
+            cross_slot: self.gateway.refused_requests().counts(topology.colocation()),
             contended: self.gateway.contended.counts(topology.colocation()),
             large_copies: self.gateway.large_copies.counts(topology.colocation()),
             stuck_locks: self.service.lock_stats().stuck,

@@ -133,7 +133,7 @@ impl Leader {
         }
         let (command_count, replies) = (replies.len() as u64, replies.concat().into_bytes());
         self.records.push(Executed { id, command_count, replies: Some(replies.clone()) });
-        proxy.respond(&mut self.stream, wire::Response { replies: replies.into(), log_index: 1 });
+        proxy.respond(&mut self.stream, replies.into(), 1);
     }
 }
 

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_resp::Reply;
 use quoris_topology::Slot;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -168,6 +169,74 @@ fn assert_pipeline_survives(timeout_ms: &'static str, stop: fn(&mut Harness, usi
             } else {
                 assert_eq!(reply.as_integer(), Some(1 + index as i64 / 4), "{reply:?}");
             }
+        }
+    });
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+}
+
+/// Sends a transaction that writes `a` and `b`, and runs until one shard has prepared its part.
+/// Returns the key of that shard, and that of the home.
+fn run_until_prepared(
+    harness: &mut Harness,
+    clock: &SystemClock,
+    gateway: usize,
+    commands: &'static str,
+) -> [&'static str; 2] {
+    set_bus_latency(harness, ROUND_TRIP / 2);
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        client.pipeline(commands.as_bytes(), commands.lines().count()).await.unwrap();
+    });
+    let is_prepared = |harness: &Harness, key| {
+        let server = harness.nodes.machine(leader_of(harness, key)).running_server().unwrap();
+        server.service.lock_stats().prepared_parts > 0
+    };
+    run_until(harness, clock, |it| is_prepared(it, "a") || is_prepared(it, "b"));
+    if is_prepared(harness, "a") { ["a", "b"] } else { ["b", "a"] }
+}
+
+#[test]
+fn a_stuck_lock_fails_only_its_commands_of_a_pipeline() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, _) = start_three_shards(clock);
+    let [locked, home] = run_until_prepared(&mut harness, clock, gateway, "MSET a 1 b 1\r\n");
+    let home_node = leader_of(&harness, home);
+    set_isolated(&mut harness, &[home_node], true);
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        let commands =
+            format!("INCR {locked}\r\nINCR {{{locked}}}free\r\nINCR {home}\r\n").repeat(20);
+        let replies = timeout(Duration::from_secs(15), client.pipeline(commands.as_bytes(), 60));
+        for (round, replies) in (1..).zip(replies.await.unwrap().unwrap().chunks(3)) {
+            let is_refused =
+                |it: &Reply| it.as_error().is_some_and(|it| it.starts_with("TRYAGAIN"));
+            assert!(is_refused(&replies[0]) && is_refused(&replies[2]), "{replies:?}");
+            assert_eq!(replies[1].as_integer(), Some(round), "{replies:?}");
+        }
+    });
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+}
+
+#[test]
+fn a_prepared_part_is_executed_although_memory_has_become_full() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, _) = start_three_shards(clock);
+    let commands = "MULTI\r\nSETRANGE a 3999999 x\r\nSETRANGE b 3999999 x\r\nEXEC\r\n";
+    let [key, _] = run_until_prepared(&mut harness, clock, gateway, commands);
+    let node = leader_of(&harness, key);
+    let set_capacity = |harness: &Harness, bytes| {
+        let machine = harness.nodes.machine(node);
+        machine.memory.capacity_bytes.set(bytes);
+        machine.running_server().unwrap().gateway.service.note_allocation(usize::MAX);
+    };
+    set_capacity(&harness, Some(1 << 20));
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+    set_capacity(&harness, None);
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        for key in ["a", "b"] {
+            assert_eq!(client.query(&["STRLEN", key]).await.unwrap().as_integer(), Some(4_000_000));
         }
     });
     run_until(&mut harness, clock, Harness::admin_tasks_done);

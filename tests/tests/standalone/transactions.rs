@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quoris_tests::client::{info, query_text};
+use quoris_tests::client::{info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
@@ -173,6 +173,28 @@ fn every_gateway_gets_the_key_misses_of_all_shards() {
         messages.sort();
         assert!(messages[0].ends_with(" a]") && messages[1].ends_with(" b]"), "{messages:?}");
     }
+}
+
+#[test]
+fn a_follower_runs_no_script_that_its_client_has_flushed() {
+    let cluster = start(2, 3, &[]);
+    let client = &mut connect(&cluster, cluster.followers_of("a")[0]);
+    for _ in 0..100 {
+        let sha = client.call("SCRIPT LOAD return(1)");
+        assert_eq!(client.call(&format!("EVALSHA {sha} 2 a b")), "1");
+        let replies = client.call(&format!("SCRIPT FLUSH; EVALSHA {sha} 2 a b"));
+        assert!(replies.contains("NOSCRIPT"), "{replies}");
+    }
+}
+
+#[test]
+fn a_backup_by_an_older_tool_is_refused_once_it_could_be_torn() {
+    let cluster = start(3, 1, &[]);
+    let address = cluster.nodes[cluster.leader_of("a")].address();
+    let back_up = || query(address, "CLUSTER BACKUP 0").unwrap();
+    assert_eq!(back_up().as_error(), None);
+    assert_eq!(connect(&cluster, 0).call("MSET a 1 b 1"), "OK");
+    assert!(text(&back_up()).contains("use a newer cluster-cli"));
 }
 
 #[test]

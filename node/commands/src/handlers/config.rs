@@ -126,7 +126,7 @@ fn get(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
 
 fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.stats.reset();
-    cx.gateway.cross_slot.reset();
+    cx.gateway.refused_requests().reset();
     cx.gateway.contended.reset();
     cx.gateway.large_copies.reset();
     cx.gateway.instruments.slots.reset();

@@ -39,6 +39,7 @@ pub struct Proxy {
     acl_version: u64,
     is_reported_blocked: bool,
     has_published: bool,
+    is_locked: bool,
     /// The number of its commands and transactions that the shard has rejected.
     rejected_count: usize,
     /// Invalidations that must follow its response, which may contain the stale values.
@@ -131,6 +132,11 @@ impl Proxy {
         stream.sender.set_full(stream.waiting_bytes > WAITING_BYTES_MAX);
     }
 
+    /// Records that the request ends at a command that needs a stuck lock.
+    pub fn on_stuck_lock(&mut self) {
+        self.is_locked = true;
+    }
+
     /// Records that the request publishes a message through the log.
     pub fn on_publish(&mut self) {
         self.has_published = true;
@@ -177,9 +183,10 @@ impl Proxy {
         }
     }
 
-    /// Ends the request.
+    /// Ends the request. `log_index` is that of its last write, or 0.
     #[inline]
-    pub fn respond(&mut self, stream: &mut Stream, response: wire::Response) {
+    pub fn respond(&mut self, stream: &mut Stream, replies: Bytes, log_index: u64) {
+        let response = wire::Response { replies, log_index, is_locked: self.is_locked };
         stream.send(self.client, Body::Response(response));
         for invalidation in std::mem::replace(self, Proxy::new(self.client)).invalidations {
             stream.push(self.client, Body::Invalidation(invalidation));

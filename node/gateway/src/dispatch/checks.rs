@@ -29,7 +29,7 @@ use quoris_transactions::locks;
 
 use super::run::Runner;
 use crate::gateway::chunk::ParsedCommand;
-use crate::registry::{CommandEntry, MultiRole};
+use crate::registry::{CommandEntry, MultiRole, node_error};
 use crate::routing::min_replicas::Followers;
 use crate::session::ConnectionState;
 
@@ -204,7 +204,14 @@ impl Runner<'_> {
             locks::Access::Granted => Ok(()),
             _ if self.has_joined_batch => Err(Refusal::Wait(ConnectionState::Batch)),
             locks::Access::Queued => Err(Refusal::Wait(ConnectionState::Locked)),
-            locks::Access::Stuck => Err(self.wait(ConnectionState::Leader)),
+            locks::Access::Stuck => {
+                let Some(proxy) = self.session.proxy() else {
+                    return Err(self.wait(ConnectionState::Leader));
+                };
+                // Its gateway waits instead, and only once for a whole pipeline.
+                proxy.with(|state, _| state.on_stuck_lock());
+                Err(Refusal::Reject(node_error::CLUSTER_DOWN))
+            }
         }
     }
 

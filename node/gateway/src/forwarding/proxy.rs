@@ -267,5 +267,5 @@ fn respond(gateway: &Gateway, session: &Rc<Session>, proxy: &Proxy) {
     gateway.clients.set_memory_usage(session, session.retained_bytes());
     gateway.service.note_allocation(bytes);
     let log_index = session.last_write_index.take().map_or(0, |index| index.0);
-    proxy.with(|state, stream| state.respond(stream, wire::Response { replies, log_index }));
+    proxy.with(|state, stream| state.respond(stream, replies, log_index));
 }

@@ -24,7 +24,7 @@ use crate::dispatch::transactions::condition_keys;
 use crate::gateway::Gateway;
 use crate::registry::node_error;
 use crate::registry::{CommandEntry, MultiRole, Scope};
-use crate::routing::cross_slot::{self, KeySet};
+use crate::routing::cross_slot::{self, CrossSlotStats, KeySet};
 use crate::routing::{for_each_key, runs_script};
 use crate::session::{Mode, Session};
 
@@ -50,7 +50,7 @@ impl ClientView<'_> {
         }
         cross_slot::with_rule(
             &error,
-            &self.gateway.cross_slot.record(&extent.keys, db, extent.command_name()),
+            &self.gateway.refused_requests().record(&extent.keys, db, extent.command_name()),
         )
     }
 }
@@ -198,6 +198,16 @@ impl Gateway {
         }
     }
 
+    /// The requests that several shards refuse. A new cluster version can allow them, and resets
+    /// the counts.
+    pub fn refused_requests(&self) -> &CrossSlotStats {
+        let ((version, stats), active) = (&self.refused_requests, self.cluster.versions.active());
+        if version.replace(active) != active {
+            stats.reset();
+        }
+        stats
+    }
+
     /// On one shard, counts a command or transaction that a second shard would make fail.
     pub(crate) fn record_if_cross_slot(&self, commands: &[u8], db: u16) {
         let topology = self.cluster.view.topology();
@@ -218,7 +228,7 @@ impl Gateway {
                     || !self.has_transactions()
                     || extent.may_be_unsupported && is_unsupported());
         if is_refused && extent.split(self, commands).is_none() {
-            self.cross_slot.record(&extent.keys, db, extent.command_name());
+            self.refused_requests().record(&extent.keys, db, extent.command_name());
         }
     }
 }

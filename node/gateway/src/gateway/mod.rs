@@ -70,8 +70,8 @@ pub struct Gateway {
     pub(crate) client_held: Notify,
     /// Signals that a shard may have another leader.
     pub(crate) leader_changed: Notify,
-    /// The requests that several shards refuse.
-    pub cross_slot: CrossSlotStats,
+    /// The cluster version to which [`Gateway::refused_requests`] applies, and their counts.
+    pub(crate) refused_requests: (Cell<u32>, CrossSlotStats),
     /// The requests across shards that have waited for another one.
     pub contended: CrossSlotStats,
     /// The requests that have copied large values.
@@ -240,7 +240,7 @@ impl Gateway {
                 forwarder,
                 client_held: Notify::new(),
                 leader_changed: Notify::new(),
-                cross_slot: CrossSlotStats::default(),
+                refused_requests: Default::default(),
                 contended: CrossSlotStats::default(),
                 large_copies: CrossSlotStats::default(),
                 inbound_streams: RefCell::default(),

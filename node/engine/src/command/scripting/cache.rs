@@ -164,12 +164,16 @@ impl ScriptCache {
 
 /// The sources of recent `EVAL` commands, for a node that only forwards them.
 #[derive(Debug, Default)]
-pub struct EvaluatedScripts(RefCell<ScriptCache>);
+pub struct EvaluatedScripts {
+    cache: RefCell<ScriptCache>,
+    /// The number of `SCRIPT FLUSH` commands that the node has forwarded, but not applied.
+    pending_flushes: Cell<u32>,
+}
 
 impl EvaluatedScripts {
     /// Ignores a source that has an invalid shebang, or is larger than the whole cache.
     pub fn insert(&self, source: &[u8]) {
-        let mut cache = self.0.borrow_mut();
+        let mut cache = self.cache.borrow_mut();
         if source.len() <= EVAL_BYTES_MAX
             && cache.touch(&Sha::digest(source)).is_none()
             && let Ok(script) = Script::new(source)
@@ -180,11 +184,21 @@ impl EvaluatedScripts {
 
     /// Looks up a SHA-1 in hexadecimal.
     pub fn find(&self, sha: &[u8]) -> Option<Rc<Script>> {
-        self.0.borrow().touch(&Sha::parse(sha)?)
+        self.cache.borrow().touch(&Sha::parse(sha)?)
     }
 
-    pub fn clear(&self) {
-        self.0.take();
+    pub fn on_flush_forwarded(&self) {
+        self.cache.take();
+        self.pending_flushes.update(|count| count.saturating_add(1));
+    }
+
+    pub(crate) fn on_flush_applied(&self) {
+        self.cache.take();
+        self.pending_flushes.update(|count| count.saturating_sub(1));
+    }
+
+    pub(crate) fn awaits_flush(&self) -> bool {
+        self.pending_flushes.get() > 0
     }
 }
 

@@ -334,7 +334,7 @@ impl Scripting {
     pub(crate) fn flush_scripts(&mut self) {
         self.cache = ScriptCache::default();
         *self.local_cache.get_mut() = ScriptCache::default();
-        self.evaluated.clear();
+        self.evaluated.on_flush_applied();
         if let Some(host) = self.host.get_mut() {
             host.reset();
         }

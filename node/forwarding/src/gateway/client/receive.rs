@@ -57,6 +57,10 @@ impl Client {
             return;
         };
         if response.replies.is_empty() {
+            if response.is_locked {
+                // A timeout must not fail the other units, which may need no such lock.
+                self.sent_units().skip(1).for_each(|unit| unit.is_sent = false);
+            }
             return self.wait_for(shard);
         }
         if response.log_index > 0 && response.replies.len() > SMALL_REPLY_BYTES {

@@ -140,7 +140,7 @@ impl ScriptHooks for NodeScriptHooks {
         for key in keys {
             set.add(db, key);
         }
-        cross_slot::with_rule(&error, &gateway.cross_slot.record(&set, db, "eval"))
+        cross_slot::with_rule(&error, &gateway.refused_requests().record(&set, db, "eval"))
     }
 
     fn before_command(&self, args: &Args<'_>, _: u16) {

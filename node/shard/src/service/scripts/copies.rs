@@ -36,7 +36,7 @@ impl<F: Frontend> Service<F> {
             let engine = self.engine.metadata();
             if engine.resolve(&args).is_some_and(is_script) {
                 has_scripts = true;
-                may_be_stale |= engine.may_lack_script(&args);
+                may_be_stale |= engine.may_have_stale_script(&args);
             }
         });
         if !has_scripts {
