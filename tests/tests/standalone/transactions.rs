@@ -187,6 +187,29 @@ fn a_follower_runs_no_script_that_its_client_has_flushed() {
     }
 }
 
+fn setrange_script(key: &str, offset: usize) -> String {
+    format!("EVAL redis.call([[setrange]],KEYS[1],{offset},1) 1 {key}")
+}
+
+#[test]
+fn a_script_without_memory_fails_its_whole_transaction() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    // The gateway has no room for the copy.
+    let replies =
+        client.call(&format!("MULTI; SET a 1; {}; EXEC", setrange_script("b", 400_000_000)));
+    assert!(replies.contains("OOM") && client.call("EXISTS a b") == "0", "{replies}");
+}
+
+#[test]
+fn a_transaction_with_a_script_is_atomic_when_its_shard_becomes_full() {
+    let cluster = start(1, 1, &["--maxmemory", "8mb"]);
+    let client = &mut connect(&cluster, 0);
+    let (fill, script) = (setrange_script("full", 10_000_000), setrange_script("b", 1));
+    let replies = client.call(&format!("{fill}; MULTI; SET a 1; {script}; SET c 1; EXEC"));
+    assert!(["0", "3"].contains(&&*client.call("EXISTS a b c")), "{replies}");
+}
+
 #[test]
 fn a_backup_by_an_older_tool_is_refused_once_it_could_be_torn() {
     let cluster = start(3, 1, &[]);

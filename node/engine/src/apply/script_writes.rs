@@ -160,6 +160,8 @@ impl Backend for WriteBackend<'_, '_> {
             let period = if allocates { ADMISSION_PERIOD_BYTES } else { DEFERRED_ADMISSION_BYTES };
             if total_bytes >= period && !is_admitted(core::mem::take(&mut total_bytes), allows_oom)
             {
+                drop(engine);
+                self.roll_back_request();
                 return false;
             }
             entry.request.unchecked_bytes = 0;
@@ -214,10 +216,13 @@ impl Backend for WriteBackend<'_, '_> {
             .inspect_err(|_| self.roll_back_request())
     }
 
+    /// Fails the whole request, unless the refused write leaves it without an effect. That is not
+    /// known in a transaction, whose later commands may write.
     #[cold]
     fn roll_back_request(&mut self) {
         let control = self.cx.scripting().control.clone();
-        if self.cx.entry.request.has_written
+        let is_in_transaction = self.cx.entry.is_nested() || self.cx.scripting().is_for_copies;
+        if (self.cx.entry.request.has_written || is_in_transaction)
             && !self.cx.entry.request.has_failed
             && let Some(control) = control
         {

@@ -319,6 +319,11 @@ impl SpeculativeEntry {
         true
     }
 
+    /// Whether a script is running inside a transaction.
+    pub(crate) fn is_nested(&self) -> bool {
+        self.atomic_depth > 1
+    }
+
     pub(crate) fn can_undo(&self) -> bool {
         self.request.savepoint.is_some()
     }

@@ -15,7 +15,7 @@ use quoris_consensus::Outcome;
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::sessions::RequestMarker;
-use quoris_engine::spec::Group;
+use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Args, CommandError, PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
 use quoris_resp::{Protocol, Writer, parse_i64, split_reply};
 use quoris_shard_api::{
@@ -267,11 +267,13 @@ impl<'a, F: Frontend> Executor<'a, F> {
         output: &mut Vec<u8>,
     ) {
         if indexes.len() > 1 {
+            let error =
+                self.is_denied_by_oom(&batch.items[indexes.clone()]).then_some(OUT_OF_MEMORY);
             let entry = self.speculation.entry();
             entry.begin_atomic();
             self.transaction = Some(RunningTransaction {
                 writes_before: entry.write_count(),
-                error: None,
+                error,
                 must_restart: false,
             });
         }
@@ -292,6 +294,16 @@ impl<'a, F: Frontend> Executor<'a, F> {
         if self.transaction.take().is_some() {
             self.speculation.end_atomic();
         }
+    }
+
+    /// Whether the shard has become too full for a transaction since it was admitted. Otherwise
+    /// only its scripts would fail.
+    fn is_denied_by_oom(&self, items: &[Item]) -> bool {
+        let writes = items.iter().filter(|item| item.kind == ItemKind::Write);
+        let mut commands = writes.map(|item| self.service.command(item.command_index));
+        self.service.engine.metadata().settings().out_of_memory
+            && commands.clone().any(|it| it.uses_interpreter)
+            && commands.any(|it| it.has(Flags::DENYOOM))
     }
 
     /// Records the replies to the forwarded `items`, which have just run.
