@@ -300,7 +300,10 @@ impl ReplayState {
     fn apply_batch(&mut self, record: &Record) -> anyhow::Result<bool> {
         let Record { index, term, stamp, .. } = *record;
         let is_supported = stamp.engine_version <= ENGINE_VERSION;
-        ensure!(is_supported, "entry {index} was written by a newer release: use its programs");
+        ensure!(
+            is_supported,
+            "entry {index} was written by a newer release: use the quoris-node and cluster-cli of that release"
+        );
         let quoris_storage::Stamp { now_ms, seed, engine_version } = stamp;
         let stamp = Stamp { now_ms, seed, engine_version };
         self.engine.set_term(term);

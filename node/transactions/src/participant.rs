@@ -80,6 +80,9 @@ pub trait Replica {
         is_overdue: bool,
     ) -> Checked<Option<u64>>;
 
+    /// The memory to reserve for the commands of a part that an earlier leader has admitted.
+    fn inherited_bytes(&self, commands: &[u8]) -> u64;
+
     /// Whether the part is prepared, executed or neither, in the applied state.
     fn outcome(&self, session: u64, id: TransactionId) -> StepReply;
 }
@@ -188,7 +191,7 @@ impl Participant {
         for (&id, part) in prepared {
             self.locks.request(Owner::Transaction(id), replica.lock_set(&part.keys), now);
             let (origin, lock) = (Origin::default(), Lock { writes: true, ..Lock::default() });
-            let state = State::Logged { reserved_bytes: part.commands.len() as u64 };
+            let state = State::Logged { reserved_bytes: replica.inherited_bytes(&part.commands) };
             self.transactions
                 .insert(id, Transaction { origin, lock, state, since: now, is_new_grant: false });
         }

@@ -219,7 +219,45 @@ fn a_stuck_lock_fails_only_its_commands_of_a_pipeline() {
 }
 
 #[test]
+fn a_failed_watch_aborts_its_transaction() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, stopped) = start_three_shards(clock);
+    set_isolated(&mut harness, &[stopped], true);
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        let transaction = "MULTI\r\nINCR a\r\nEXEC\r\n";
+        for (watch, count) in [("WATCH b", 1), ("WATCH a b", 2)] {
+            let commands = format!("{watch}\r\n{transaction}{transaction}");
+            let replies = client.pipeline(commands.as_bytes(), 7).await.unwrap();
+            assert!(replies[0].as_error().is_some(), "{replies:?}");
+            assert!(replies[3].is_null(), "{replies:?}");
+            assert_eq!(replies[6].as_slice().unwrap()[0].as_integer(), Some(count), "{replies:?}");
+        }
+    });
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+}
+
+#[test]
 fn a_prepared_part_is_executed_although_memory_has_become_full() {
+    assert_part_is_executed_without_memory(|_, _, _| {});
+}
+
+#[test]
+fn an_inherited_part_is_executed_although_memory_has_become_full() {
+    assert_part_is_executed_without_memory(|harness, clock, node| {
+        // The gateway has the vote by then, but has not sent the commit.
+        run_for(harness, clock, ROUND_TRIP * 3 / 4);
+        set_isolated(harness, &[node], true);
+        harness.nodes.kill(&mut harness.sim, node);
+        harness.nodes.restart(&mut harness.sim, node);
+        run_until(harness, clock, |it| {
+            let server = it.nodes.machine(node).running_server();
+            server.is_some_and(|it| it.service.lock_stats().prepared_parts > 0)
+        });
+    });
+}
+
+fn assert_part_is_executed_without_memory(after_prepare: fn(&mut Harness, &SystemClock, usize)) {
     let clock = &SystemClock::simulate();
     let (mut harness, gateway, _) = start_three_shards(clock);
     let commands = "MULTI\r\nSETRANGE a 3999999 x\r\nSETRANGE b 3999999 x\r\nEXEC\r\n";
@@ -230,8 +268,13 @@ fn a_prepared_part_is_executed_although_memory_has_become_full() {
         machine.memory.capacity_bytes.set(bytes);
         machine.running_server().unwrap().gateway.service.note_allocation(usize::MAX);
     };
+    after_prepare(&mut harness, clock, node);
     set_capacity(&harness, Some(1 << 20));
-    run_until(&mut harness, clock, Harness::admin_tasks_done);
+    set_isolated(&mut harness, &[node], false);
+    run_until(&mut harness, clock, |it| {
+        let server = it.nodes.machine(node).running_server().unwrap();
+        it.admin_tasks_done() && server.service.lock_stats().prepared_parts == 0
+    });
     set_capacity(&harness, None);
     harness.spawn_admin_task(async move |admin| {
         let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();

@@ -211,6 +211,27 @@ fn a_transaction_with_a_script_is_atomic_when_its_shard_becomes_full() {
 }
 
 #[test]
+fn a_script_with_flags_aborts_its_transaction_on_a_full_shard() {
+    let cluster = start(1, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    let script = "#!lua\nreturn 1";
+    let library = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    let sha = text(&client.0.call(&["SCRIPT", "LOAD", script]).unwrap());
+    assert_eq!(text(&client.0.call(&["FUNCTION", "LOAD", library]).unwrap()), "l");
+    client.call("SETRANGE a 4000000 1; CONFIG SET maxmemory 1mb");
+    wait::until("the shard is full", || client.call("SET b 1").contains("OOM").then_some(()));
+    for command in [["EVAL", script, "0"], ["EVALSHA", &sha, "0"], ["FCALL", "f", "0"]] {
+        client.call("MULTI; DEL a");
+        client.0.call(&command).unwrap();
+        let reply = client.call("EXEC");
+        assert!(reply.contains("EXECABORT") && client.call("EXISTS a") == "1", "{reply}");
+    }
+    client.call("MULTI; DEL a");
+    client.0.call(&["EVAL", "#!lua flags=allow-oom\nreturn 2", "0"]).unwrap();
+    assert_eq!(client.call("EXEC"), "[1 2]");
+}
+
+#[test]
 fn a_backup_by_an_older_tool_is_refused_once_it_could_be_torn() {
     let cluster = start(3, 1, &[]);
     let address = cluster.nodes[cluster.leader_of("a")].address();

@@ -48,6 +48,8 @@ pub struct Watch {
     /// that key.
     pub(super) epochs: Vec<(ShardId, u64)>,
     pub(super) key_count: usize,
+    /// A `WATCH` has failed. The client may have sent `EXEC` without waiting for that reply.
+    pub(super) has_failed: bool,
 }
 
 impl Watch {

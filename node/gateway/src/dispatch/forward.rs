@@ -108,7 +108,10 @@ impl Runner<'_> {
             || self.gateway.cluster.view.topology().colocation().database_slot(db).is_some();
         match entry.command.spec.name {
             // Later commands of the pipeline are forwarded before this node has applied it.
-            "flush" if entry.container == Some("script") => scripts.on_flush_forwarded(),
+            "flush" if entry.container == Some("script") => {
+                let client = self.session.standalone()?;
+                client.borrow_mut().keep_until_finished(scripts.on_flush_forwarded());
+            }
             _ if is_on_one_shard => {}
             "eval" | "eval_ro" => scripts.insert(&args[1]),
             "evalsha" | "evalsha_ro" => return scripts.find(&args[1]),

@@ -166,8 +166,21 @@ impl ScriptCache {
 #[derive(Debug, Default)]
 pub struct EvaluatedScripts {
     cache: RefCell<ScriptCache>,
-    /// The number of `SCRIPT FLUSH` commands that the node has forwarded, but not applied.
-    pending_flushes: Cell<u32>,
+    /// The number of `SCRIPT FLUSH` commands that the node has forwarded.
+    forwarded_flushes: Cell<u64>,
+    /// How many of them have been answered or abandoned.
+    ended_flushes: Cell<u64>,
+    /// How many of them are known to be applied here, or to have failed.
+    settled_flushes: Cell<u64>,
+}
+
+/// A forwarded `SCRIPT FLUSH`. It must be dropped once it has been answered or abandoned.
+pub struct ForwardedFlush(Rc<EvaluatedScripts>);
+
+impl Drop for ForwardedFlush {
+    fn drop(&mut self) {
+        self.0.ended_flushes.update(|count| count + 1);
+    }
 }
 
 impl EvaluatedScripts {
@@ -187,18 +200,25 @@ impl EvaluatedScripts {
         self.cache.borrow().touch(&Sha::parse(sha)?)
     }
 
-    pub fn on_flush_forwarded(&self) {
-        self.cache.take();
-        self.pending_flushes.update(|count| count.saturating_add(1));
+    pub fn on_flush_forwarded(self: Rc<Self>) -> ForwardedFlush {
+        self.clear();
+        self.forwarded_flushes.update(|count| count + 1);
+        ForwardedFlush(self)
     }
 
-    pub(crate) fn on_flush_applied(&self) {
+    pub(crate) fn clear(&self) {
         self.cache.take();
-        self.pending_flushes.update(|count| count.saturating_sub(1));
+    }
+
+    /// Awaits `catch_up`, which must apply all entries that are committed when it starts.
+    pub async fn settle_flushes(&self, catch_up: impl Future<Output = ()>) {
+        let ended = self.ended_flushes.get();
+        catch_up.await;
+        self.settled_flushes.update(|count| count.max(ended));
     }
 
     pub(crate) fn awaits_flush(&self) -> bool {
-        self.pending_flushes.get() > 0
+        self.settled_flushes.get() < self.forwarded_flushes.get()
     }
 }
 
@@ -206,12 +226,30 @@ impl EvaluatedScripts {
 mod tests {
     use alloc::format;
     use alloc::rc::Rc;
+    use core::pin::pin;
+    use core::task::{Context, Waker};
 
-    use super::{EVAL_SCRIPTS_MAX, ScriptCache};
+    use super::{EVAL_SCRIPTS_MAX, EvaluatedScripts, ScriptCache};
     use crate::command::scripting::Script;
 
     fn script(number: usize) -> Rc<Script> {
         Rc::new(Script::new(format!("return {number}").as_bytes()).expect("the script is valid"))
+    }
+
+    #[test]
+    fn only_a_catch_up_after_its_end_settles_a_flush() {
+        let scripts = Rc::new(EvaluatedScripts::default());
+        let is_settled_by = |catch_up: &mut dyn FnMut()| {
+            let settling = pin!(scripts.settle_flushes(async { catch_up() }));
+            assert!(settling.poll(&mut Context::from_waker(Waker::noop())).is_ready());
+            !scripts.awaits_flush()
+        };
+        let mut flush = Some(Rc::clone(&scripts).on_flush_forwarded());
+        // The flush of another gateway.
+        scripts.clear();
+        assert!(!is_settled_by(&mut || {}));
+        assert!(!is_settled_by(&mut || drop(flush.take())));
+        assert!(is_settled_by(&mut || {}));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quoris_engine::CommandError;
 use quoris_engine::error::REPLY_TOO_LARGE;
+use quoris_engine::scripting::ForwardedFlush;
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::gateway_message::Body;
 use quoris_proto::forwarding::unblock::Reason;
@@ -121,6 +122,9 @@ struct Pipeline {
     transaction_timeouts: u8,
     /// A [`Failure`] has been delivered.
     has_failed: bool,
+    /// Its only unit is a `WATCH`.
+    is_watch: bool,
+    script_flush: Option<ForwardedFlush>,
 }
 
 /// A client of the standalone port.
@@ -175,6 +179,11 @@ impl Client {
         encode(&mut self.buffer);
         self.units.push_back(Unit { range: start..self.buffer.len(), db, kind, is_sent: false });
         &self.buffer[start..]
+    }
+
+    /// Keeps `flush` until the pipeline that is being collected has ended.
+    pub fn keep_until_finished(&mut self, flush: ForwardedFlush) {
+        self.pipeline.script_flush = Some(flush);
     }
 
     /// Whether no further unit may be added.
@@ -271,6 +280,9 @@ impl Client {
         if matches!(effect, Effect::Fail(_)) {
             pipeline.has_failed = true;
             forwarder.stats.failed_commands += 1;
+        }
+        if pipeline.is_watch && matches!(effect, Effect::Fail(_) | Effect::Error(_)) {
+            self.watch.get_or_insert_default().has_failed = true;
         }
         Some(effect)
     }

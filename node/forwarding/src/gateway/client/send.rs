@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::{Client, PIPELINE_BYTES_MAX, Phase, RemoteProxy, Request};
 use crate::gateway::split::{Next, Split};
-use crate::gateway::unit::Effect;
+use crate::gateway::unit::{Effect, UnitKind};
 use crate::gateway::{Forwarder, HELD_BYTES_MAX, Stream};
 
 /// A [`Client`]'s view of its node and its connection. The client and the
@@ -70,6 +70,7 @@ impl Client {
     /// Sends, holds or answers the first unit.
     pub(super) fn send_next(&mut self, forwarder: &mut Forwarder, env: &impl Environment) {
         (self.phase, self.pipeline.generation) = (Phase::Ready, forwarder.generation);
+        self.pipeline.is_watch = matches!(self.units[0].kind, UnitKind::Watch);
         if let Err(answer) = self.try_send(forwarder, env) {
             self.answer_first(answer);
         }
@@ -94,7 +95,11 @@ impl Client {
         }
         let is_open =
             |(shard, epoch): &(_, _)| forwarder.stream(*shard).is_some_and(|it| it.epoch == *epoch);
-        if self.units[0].kind.watch().is_some_and(|watch| !watch.epochs.iter().all(is_open)) {
+        if self.units[0]
+            .kind
+            .watch()
+            .is_some_and(|it| it.has_failed || !it.epochs.iter().all(is_open))
+        {
             return Err(Effect::NullArray);
         }
         if self.pipeline.split.is_some() {

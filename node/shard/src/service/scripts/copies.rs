@@ -44,7 +44,8 @@ impl<F: Frontend> Service<F> {
         }
         let until_ready = async {
             if may_be_stale {
-                self.group.get().apply_committed().await;
+                let scripts = self.engine.metadata().evaluated_scripts();
+                scripts.settle_flushes(self.group.get().apply_committed()).await;
             }
             self.engine.committed().await;
             while self.scripts.is_running() {

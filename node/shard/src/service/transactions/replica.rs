@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quoris_bus::ForwardedId;
 use quoris_engine::error::{DB_OUT_OF_RANGE, OUT_OF_MEMORY, REPLY_TOO_LARGE, SYNTAX};
-use quoris_engine::growth::{BUDGET_MIN, MemoryGrowth};
+use quoris_engine::growth::{BUDGET_MIN, Estimate, MemoryGrowth};
 use quoris_engine::sessions::RequestId;
 use quoris_engine::spec::{Flags, Group, KeyAccess};
 use quoris_engine::transactions::{CommandList, PartCommand, request_id};
@@ -88,21 +88,10 @@ impl<F: Frontend> Replica for Service<F> {
         reserved_bytes: u64,
         is_overdue: bool,
     ) -> Checked<Option<u64>> {
-        let (mut sum, mut reply_bytes, mut derives_values) = (EstimateSum::default(), 0, false);
-        let engine = self.engine.metadata();
-        let mut may_retain_memory = false;
-        let mut is_denyoom = part.growth_bytes > 0 && !part.allows_oom;
-        CommandList::for_each(&part.commands, |PartCommand { db, args, .. }| {
-            let Some(command) = engine.resolve(&args) else { return };
-            sum.add(engine.estimate_growth(db, command, &args), db, command, &args);
-            reply_bytes += engine.estimate_reply_bytes(db, command, &args);
-            is_denyoom |= command.spec.flags.has(Flags::DENYOOM);
-            derives_values |= derives_value(command);
-            may_retain_memory |= matches!(command.spec.growth, MemoryGrowth::Unknown)
-                && !matches!(command.spec.group, Group::List | Group::SortedSet);
-        });
-        drop(engine);
-        let (mut total, large_bytes) = (sum.total, CommandInfo::LARGE_REQUEST_BYTES as u64);
+        let PartEstimate { mut total, reply_bytes, is_denyoom, derives_values, may_retain_memory } =
+            self.estimate_part(&part.commands);
+        let is_denyoom = is_denyoom || part.growth_bytes > 0 && !part.allows_oom;
+        let large_bytes = CommandInfo::LARGE_REQUEST_BYTES as u64;
         // A snapshot holds a prepared part in one piece.
         if reply_bytes as u64 > lock.reply_bytes_max.min(self.accountant.output_bytes_max() as u64)
             || part.commands.len() + lock.keys.len() > self.accountant.element_bytes_max()
@@ -117,14 +106,11 @@ impl<F: Frontend> Replica for Service<F> {
             true => 0,
             false => part.growth_bytes,
         };
-        (total.min, total.max) = (total.min + bytes, total.max + bytes);
+        (total.min, total.max) = (total.min + bytes, total.max.saturating_add(bytes));
         let in_flight_bytes = reserved_bytes + self.batch_reservations();
         // A part cannot be rolled back, so only its admission keeps it within the process limit.
         if may_retain_memory && self.accountant.write_bytes_max() < BUDGET_MIN {
             return Err(rejection(&OUT_OF_MEMORY));
-        }
-        if derives_values {
-            total.max = total.min.saturating_add(self.derived_bytes_max(&part.commands));
         }
         if derives_values || total.max > large_bytes {
             match self.accountant.write_bytes_max().checked_sub(total.max) {
@@ -145,6 +131,10 @@ impl<F: Frontend> Replica for Service<F> {
             Admission::Wait => Ok(None),
             Admission::Reject => Err(rejection(&OUT_OF_MEMORY)),
         }
+    }
+
+    fn inherited_bytes(&self, commands: &[u8]) -> u64 {
+        self.estimate_part(commands).total.max.saturating_add(commands.len() as u64)
     }
 
     fn outcome(&self, session: u64, id: TransactionId) -> StepReply {
@@ -169,7 +159,36 @@ fn derives_value(command: &Command) -> bool {
     matches!(command.spec.growth, CopiesSource | SubsetOfSources | Unbounded)
 }
 
+#[derive(Default)]
+struct PartEstimate {
+    /// Without the arguments of the commands.
+    total: Estimate,
+    reply_bytes: usize,
+    is_denyoom: bool,
+    derives_values: bool,
+    may_retain_memory: bool,
+}
+
 impl<F: Frontend> Service<F> {
+    fn estimate_part(&self, commands: &[u8]) -> PartEstimate {
+        let engine = self.engine.metadata();
+        let (mut sum, mut part) = (EstimateSum::default(), PartEstimate::default());
+        CommandList::for_each(commands, |PartCommand { db, args, .. }| {
+            let Some(command) = engine.resolve(&args) else { return };
+            sum.add(engine.estimate_growth(db, command, &args), db, command, &args);
+            part.reply_bytes += engine.estimate_reply_bytes(db, command, &args);
+            part.is_denyoom |= command.spec.flags.has(Flags::DENYOOM);
+            part.derives_values |= derives_value(command);
+            part.may_retain_memory |= matches!(command.spec.growth, MemoryGrowth::Unknown)
+                && !matches!(command.spec.group, Group::List | Group::SortedSet);
+        });
+        part.total = sum.total;
+        if part.derives_values {
+            part.total.max = part.total.min.saturating_add(self.derived_bytes_max(commands));
+        }
+        part
+    }
+
     /// An upper estimate of the values that a part derives from others, including from those that it
     /// writes itself.
     fn derived_bytes_max(&self, commands: &[u8]) -> u64 {
