@@ -152,6 +152,16 @@ impl Eviction {
         has_more
     }
 
+    /// Replicates that memory is no longer full, if the next script would otherwise be refused.
+    pub(crate) fn clear_stale_oom_state(&self) {
+        // Only a proposal of that setting frees nothing.
+        let may_be_set = self.in_flight.borrow().contains(&0)
+            || self.engine.try_metadata().is_ok_and(|it| it.settings().out_of_memory);
+        if may_be_set && !self.recheck_full() {
+            self.replicate_oom_state(true);
+        }
+    }
+
     /// Whether writes that need memory must be rejected.
     #[inline]
     pub(crate) fn is_out_of_memory(&self) -> bool {

@@ -211,24 +211,40 @@ fn a_transaction_with_a_script_is_atomic_when_its_shard_becomes_full() {
 }
 
 #[test]
-fn a_script_with_flags_aborts_its_transaction_on_a_full_shard() {
+fn a_script_aborts_its_transaction_on_a_full_shard() {
     let cluster = start(1, 1, &[]);
     let client = &mut connect(&cluster, 0);
-    let script = "#!lua\nreturn 1";
     let library = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
-    let sha = text(&client.0.call(&["SCRIPT", "LOAD", script]).unwrap());
     assert_eq!(text(&client.0.call(&["FUNCTION", "LOAD", library]).unwrap()), "l");
     client.call("SETRANGE a 4000000 1; CONFIG SET maxmemory 1mb");
     wait::until("the shard is full", || client.call("SET b 1").contains("OOM").then_some(()));
-    for command in [["EVAL", script, "0"], ["EVALSHA", &sha, "0"], ["FCALL", "f", "0"]] {
-        client.call("MULTI; DEL a");
-        client.0.call(&command).unwrap();
-        let reply = client.call("EXEC");
-        assert!(reply.contains("EXECABORT") && client.call("EXISTS a") == "1", "{reply}");
+    for script in [&setrange_script("b", 1), r##"EVAL "#!lua\nreturn 1" 0"##, "FCALL f 0"] {
+        let replies = client.call(&format!("MULTI; DEL a; {script}; EXEC"));
+        assert!(replies.contains("EXECABORT") && client.call("EXISTS a") == "1", "{replies}");
     }
-    client.call("MULTI; DEL a");
-    client.0.call(&["EVAL", "#!lua flags=allow-oom\nreturn 2", "0"]).unwrap();
-    assert_eq!(client.call("EXEC"), "[1 2]");
+}
+
+#[test]
+fn a_script_can_write_as_soon_as_memory_has_been_freed() {
+    let cluster = start(1, 1, &["--maxmemory", "5mb"]);
+    let client = &mut connect(&cluster, 0);
+    let script = setrange_script("b", 1);
+    for _ in 0..5 {
+        client.call("SETRANGE a 6000000 1");
+        wait::until("scripts are refused", || client.call(&script).contains("OOM").then_some(()));
+        client.call("DEL a");
+        assert_eq!(client.call(&script), "nil");
+    }
+}
+
+#[test]
+fn a_failed_flush_keeps_the_scripts_of_the_gateway() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    assert_eq!(client.call("EVAL 'return 1' 1 a"), "1");
+    let replies =
+        client.call("SCRIPT FLUSH bad; EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 1 c");
+    assert!(replies.starts_with("ERR") && replies.ends_with("; 1"), "{replies}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! They take the place of the open batch. Once a command has been collected, later commands and
 //! ready replies follow it as they would follow a write.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -14,6 +14,7 @@ use quoris_engine::{Args, Run};
 use quoris_forwarding::gateway::{Client, Effect, ForwardedTransaction, Part, UnitKind};
 use quoris_resp::{encode_command, parse_i64};
 use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
+use quoris_types::LogIndex;
 
 use super::run::{Runner, StepResult};
 use crate::forwarding::{awaits_all_nodes, defer_completion};
@@ -60,7 +61,8 @@ impl Runner<'_> {
         };
         let is_pipelined = matches!(kind, UnitKind::Read | UnitKind::Write);
         if entry.uses_interpreter
-            && let Some(step) = self.wait_for_own_messages()
+            && let Some(step) =
+                self.wait_for_own_messages().or_else(|| self.wait_for_script_flush())
         {
             return Some(step);
         }
@@ -103,16 +105,14 @@ impl Runner<'_> {
         if entry.command.spec.group != Group::Scripting {
             return None;
         }
+        if entry.container == Some("script") && entry.command.spec.name == "flush" {
+            self.session.has_script_flush.set(true);
+        }
         let scripts = self.gateway.service.evaluated_scripts()?;
         let is_on_one_shard = self.gateway.routing.is_single_shard()
             || self.gateway.cluster.view.topology().colocation().database_slot(db).is_some();
         match entry.command.spec.name {
-            // Later commands of the pipeline are forwarded before this node has applied it.
-            "flush" if entry.container == Some("script") => {
-                let client = self.session.standalone()?;
-                client.borrow_mut().keep_until_finished(scripts.on_flush_forwarded());
-            }
-            _ if is_on_one_shard => {}
+            _ if is_on_one_shard || self.session.has_script_flush.get() => {}
             "eval" | "eval_ro" => scripts.insert(&args[1]),
             "evalsha" | "evalsha_ro" => return scripts.find(&args[1]),
             _ => {}
@@ -140,16 +140,32 @@ impl Runner<'_> {
     /// Parks a node command that reports the state of the local replica, until that has applied the
     /// client's last write or the wait has timed out.
     fn wait_for_own_writes(&self, entry: &CommandEntry) -> Option<StepResult> {
-        let index = self.session.last_write_index.get()?;
         let reports_state = entry.container == Some("config") || entry.command.spec.name == "info";
-        if !reports_state
-            || self.has_joined_batch
-            || self.gateway.service.applied_index() >= Some(index)
-        {
+        if !reports_state || self.has_joined_batch {
             return None;
         }
+        self.wait_until_applied(&self.session.last_write_index)
+    }
+
+    /// Parks a scripting command until the local replica has applied the last `SCRIPT FLUSH` of
+    /// this node's clients. That clears the scripts that the node inlines or runs on copies.
+    fn wait_for_script_flush(&self) -> Option<StepResult> {
+        if self.session.has_script_flush.get() {
+            return Some(WAIT_FOR_REPLIES);
+        }
+        self.wait_until_applied(&self.gateway.script_flush_index)
+    }
+
+    /// Parks a command until the local replica has applied `index`, which a timeout resets.
+    fn wait_until_applied(&self, index: &Cell<Option<LogIndex>>) -> Option<StepResult> {
+        if index.get().is_none_or(|index| self.gateway.service.applied_index() >= Some(index)) {
+            return None;
+        }
+        if self.has_joined_batch {
+            return Some(WAIT_FOR_REPLIES);
+        }
         if self.wait_timed_out() {
-            self.session.last_write_index.set(None);
+            index.set(None);
             return None;
         }
         self.gateway.parked.await_entry();
@@ -262,6 +278,11 @@ impl Runner<'_> {
             && !self.has_queued(|_, it| it.command.spec.name.ends_with("subscribe"));
         if (transaction.has_scripts || logs_messages)
             && let Some(step) = self.wait_for_own_messages()
+        {
+            return step;
+        }
+        if transaction.has_scripts
+            && let Some(step) = self.wait_for_script_flush()
         {
             return step;
         }

@@ -118,14 +118,17 @@ fn apply(gateway: &Rc<Gateway>, session: &Rc<Session>, effect: Effect) {
             // The connection's task does not run between two parts.
             gateway.clients.update_client_memory(session);
         }
-        Effect::Finished if session.async_command.borrow().is_some() => {
-            session.state.set(ConnectionState::AsyncCommand { completes_after_eof: true });
-            gateway.clients.flusher.mark_dirty(session);
-            session.transport.wake();
-        }
         Effect::Finished => {
-            session.state.set(ConnectionState::Ready);
-            session.has_pending_commands.set(session.input_bytes() > 0);
+            if session.has_script_flush.take() {
+                gateway.script_flush_index.update(|it| it.max(session.last_write_index.get()));
+            }
+            if session.async_command.borrow().is_some() {
+                session.state.set(ConnectionState::AsyncCommand { completes_after_eof: true });
+                session.transport.wake();
+            } else {
+                session.state.set(ConnectionState::Ready);
+                session.has_pending_commands.set(session.input_bytes() > 0);
+            }
             gateway.clients.flusher.mark_dirty(session);
         }
         Effect::CloseAfterReplies => session.transport.close_after_reply(),

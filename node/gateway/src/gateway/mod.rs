@@ -23,6 +23,7 @@ use quoris_forwarding::leader;
 use quoris_proto::forwarding::Publication;
 use quoris_resp::{Limits, Writer};
 use quoris_shard_api::{CommandInfo, ShardService, UnblockReason};
+use quoris_types::LogIndex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -68,6 +69,8 @@ pub struct Gateway {
     pub forwarder: Rc<RefCell<Forwarder>>,
     /// Signals that a standalone client waits for a leader.
     pub(crate) client_held: Notify,
+    /// The last `SCRIPT FLUSH` that it has forwarded is at or before this index of its own shard.
+    pub(crate) script_flush_index: Cell<Option<LogIndex>>,
     /// Signals that a shard may have another leader.
     pub(crate) leader_changed: Notify,
     /// The cluster version to which [`Gateway::refused_requests`] applies, and their counts.
@@ -239,6 +242,7 @@ impl Gateway {
                 ),
                 forwarder,
                 client_held: Notify::new(),
+                script_flush_index: Cell::new(None),
                 leader_changed: Notify::new(),
                 refused_requests: Default::default(),
                 contended: CrossSlotStats::default(),

@@ -233,6 +233,8 @@ pub struct Session {
     pub(crate) accounting: Accounting,
     /// The log index of its last write.
     pub last_write_index: Cell<Option<LogIndex>>,
+    /// The pipeline that it is forwarding contains `SCRIPT FLUSH`.
+    pub(crate) has_script_flush: Cell<bool>,
     /// The shards to which it has written through the standalone port.
     written_shards: RefCell<Vec<ShardId>>,
     pub(crate) state: Cell<ConnectionState>,
@@ -287,6 +289,7 @@ impl Session {
             waits: Waits::default(),
             accounting: Accounting::default(),
             last_write_index: Cell::new(None),
+            has_script_flush: Cell::new(false),
             written_shards: RefCell::default(),
             state: Cell::default(),
             async_command: RefCell::default(),

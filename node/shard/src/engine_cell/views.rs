@@ -41,7 +41,7 @@ impl<'e> Metadata<'e> {
         fn transactions() -> &TransactionTable;
         fn causal_time_ms() -> u64;
         fn resolve(args: &Args<'_>) -> Option<&'static Command>;
-        fn may_have_stale_script(args: &Args<'_>) -> bool;
+        fn may_lack_script(args: &Args<'_>) -> bool;
         fn lookups() -> &LookupStats;
         fn replication_stream() -> Option<&ReplicationStream>;
         fn snapshot_progress() -> Option<(u64, u64)>;
@@ -62,7 +62,6 @@ impl<'e> Metadata<'e> {
         ) -> Victims;
         fn has_irreversible_writes() -> bool;
         fn is_read_only_script(command: &Command, args: &Args<'_>) -> bool;
-        fn is_denyoom_script(command: &Command, args: &Args<'_>) -> bool;
         fn evaluated_scripts() -> Rc<EvaluatedScripts>;
         fn clear_local_scripts();
         fn scripting_stats() -> ScriptingStats;

@@ -129,7 +129,9 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         if self.sync_pacing.is_active() {
             self.sync_pacing.charge(bytes, Instant::now());
         }
-        if !has_scripts {
+        if has_scripts {
+            self.eviction.clear_stale_oom_state();
+        } else {
             self.eviction.evict_for_batch(bytes, commands);
         }
         open_batch.received_at.get_or_insert_with(Instant::now);

@@ -198,14 +198,11 @@ impl Scratch {
 }
 
 impl Engine {
-    /// Whether a scripting command needs a replica that has applied all committed entries. They can
-    /// load its script, replace its function, or have a `SCRIPT FLUSH` of this node's clients.
-    pub fn may_have_stale_script(&self, args: &Args<'_>) -> bool {
+    /// Whether a replica that lags could lack the script of a scripting command. Unlike a cached
+    /// script, a function can have been replaced.
+    pub fn may_lack_script(&self, args: &Args<'_>) -> bool {
         is_function_call(args)
-            || Sha::parse(&args[1]).is_some_and(|sha| {
-                self.scripting.evaluated.awaits_flush()
-                    || self.scripting.find_for_read(&sha).is_none()
-            })
+            || Sha::parse(&args[1]).is_some_and(|sha| self.scripting.find_for_read(&sha).is_none())
     }
 }
 

@@ -164,29 +164,12 @@ impl ScriptCache {
 
 /// The sources of recent `EVAL` commands, for a node that only forwards them.
 #[derive(Debug, Default)]
-pub struct EvaluatedScripts {
-    cache: RefCell<ScriptCache>,
-    /// The number of `SCRIPT FLUSH` commands that the node has forwarded.
-    forwarded_flushes: Cell<u64>,
-    /// How many of them have been answered or abandoned.
-    ended_flushes: Cell<u64>,
-    /// How many of them are known to be applied here, or to have failed.
-    settled_flushes: Cell<u64>,
-}
-
-/// A forwarded `SCRIPT FLUSH`. It must be dropped once it has been answered or abandoned.
-pub struct ForwardedFlush(Rc<EvaluatedScripts>);
-
-impl Drop for ForwardedFlush {
-    fn drop(&mut self) {
-        self.0.ended_flushes.update(|count| count + 1);
-    }
-}
+pub struct EvaluatedScripts(RefCell<ScriptCache>);
 
 impl EvaluatedScripts {
     /// Ignores a source that has an invalid shebang, or is larger than the whole cache.
     pub fn insert(&self, source: &[u8]) {
-        let mut cache = self.cache.borrow_mut();
+        let mut cache = self.0.borrow_mut();
         if source.len() <= EVAL_BYTES_MAX
             && cache.touch(&Sha::digest(source)).is_none()
             && let Ok(script) = Script::new(source)
@@ -197,28 +180,11 @@ impl EvaluatedScripts {
 
     /// Looks up a SHA-1 in hexadecimal.
     pub fn find(&self, sha: &[u8]) -> Option<Rc<Script>> {
-        self.cache.borrow().touch(&Sha::parse(sha)?)
-    }
-
-    pub fn on_flush_forwarded(self: Rc<Self>) -> ForwardedFlush {
-        self.clear();
-        self.forwarded_flushes.update(|count| count + 1);
-        ForwardedFlush(self)
+        self.0.borrow().touch(&Sha::parse(sha)?)
     }
 
     pub(crate) fn clear(&self) {
-        self.cache.take();
-    }
-
-    /// Awaits `catch_up`, which must apply all entries that are committed when it starts.
-    pub async fn settle_flushes(&self, catch_up: impl Future<Output = ()>) {
-        let ended = self.ended_flushes.get();
-        catch_up.await;
-        self.settled_flushes.update(|count| count.max(ended));
-    }
-
-    pub(crate) fn awaits_flush(&self) -> bool {
-        self.settled_flushes.get() < self.forwarded_flushes.get()
+        self.0.take();
     }
 }
 
@@ -226,30 +192,12 @@ impl EvaluatedScripts {
 mod tests {
     use alloc::format;
     use alloc::rc::Rc;
-    use core::pin::pin;
-    use core::task::{Context, Waker};
 
-    use super::{EVAL_SCRIPTS_MAX, EvaluatedScripts, ScriptCache};
+    use super::{EVAL_SCRIPTS_MAX, ScriptCache};
     use crate::command::scripting::Script;
 
     fn script(number: usize) -> Rc<Script> {
         Rc::new(Script::new(format!("return {number}").as_bytes()).expect("the script is valid"))
-    }
-
-    #[test]
-    fn only_a_catch_up_after_its_end_settles_a_flush() {
-        let scripts = Rc::new(EvaluatedScripts::default());
-        let is_settled_by = |catch_up: &mut dyn FnMut()| {
-            let settling = pin!(scripts.settle_flushes(async { catch_up() }));
-            assert!(settling.poll(&mut Context::from_waker(Waker::noop())).is_ready());
-            !scripts.awaits_flush()
-        };
-        let mut flush = Some(Rc::clone(&scripts).on_flush_forwarded());
-        // The flush of another gateway.
-        scripts.clear();
-        assert!(!is_settled_by(&mut || {}));
-        assert!(!is_settled_by(&mut || drop(flush.take())));
-        assert!(is_settled_by(&mut || {}));
     }
 
     #[test]

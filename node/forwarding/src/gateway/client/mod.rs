@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quoris_engine::CommandError;
 use quoris_engine::error::REPLY_TOO_LARGE;
-use quoris_engine::scripting::ForwardedFlush;
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::gateway_message::Body;
 use quoris_proto::forwarding::unblock::Reason;
@@ -124,7 +123,6 @@ struct Pipeline {
     has_failed: bool,
     /// Its only unit is a `WATCH`.
     is_watch: bool,
-    script_flush: Option<ForwardedFlush>,
 }
 
 /// A client of the standalone port.
@@ -179,11 +177,6 @@ impl Client {
         encode(&mut self.buffer);
         self.units.push_back(Unit { range: start..self.buffer.len(), db, kind, is_sent: false });
         &self.buffer[start..]
-    }
-
-    /// Keeps `flush` until the pipeline that is being collected has ended.
-    pub fn keep_until_finished(&mut self, flush: ForwardedFlush) {
-        self.pipeline.script_flush = Some(flush);
     }
 
     /// Whether no further unit may be added.

@@ -36,7 +36,7 @@ impl<F: Frontend> Service<F> {
             let engine = self.engine.metadata();
             if engine.resolve(&args).is_some_and(is_script) {
                 has_scripts = true;
-                may_be_stale |= engine.may_have_stale_script(&args);
+                may_be_stale |= engine.may_lack_script(&args);
             }
         });
         if !has_scripts {
@@ -44,8 +44,7 @@ impl<F: Frontend> Service<F> {
         }
         let until_ready = async {
             if may_be_stale {
-                let scripts = self.engine.metadata().evaluated_scripts();
-                scripts.settle_flushes(self.group.get().apply_committed()).await;
+                self.group.get().apply_committed().await;
             }
             self.engine.committed().await;
             while self.scripts.is_running() {
