@@ -8,17 +8,19 @@ mod transactions;
 
 use std::time::Duration;
 
+use quoris_engine::SlotState;
 use quoris_shard::testing;
 use quoris_topology::{Migration, Slot};
 
-use crate::bootstrap;
 use crate::client::connect;
+use crate::faults::network::set_dropping;
 use crate::harness::Harness;
 use crate::nodes::{Nodes, STANDALONE_PORT};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 use crate::settings::NodeSettings;
 use crate::system_clock::SystemClock;
+use crate::{bootstrap, panics};
 
 fn start_cluster(spec: ClusterSpec) -> Harness {
     let mut sim = turmoil::Builder::new()
@@ -133,4 +135,57 @@ fn leader_with_an_invalid_state_does_not_settle_a_migration() {
     harness.nodes.kill(&mut harness.sim, target);
     harness.nodes.restart(&mut harness.sim, target);
     run_until(harness, clock, |it| job(it).is_some_and(|job| job.is_settled()));
+}
+
+/// The deposed leader has the keys of the first attempt when it learns that a later one has won.
+#[test]
+fn deposed_target_leader_tolerates_the_decision_of_a_later_attempt() {
+    panics::start_recording();
+    let clock = &SystemClock::simulate();
+    let harness = &mut start_cluster(ClusterSpec { shards: 2, ..ClusterSpec::ONE_SHARD });
+    run_until(harness, clock, Harness::admin_tasks_done);
+    run_for(harness, clock, Duration::from_secs(1));
+    // The leader of the topology group must still reach the deposed leader.
+    let topology_leader = harness.nodes.members().find(|(_, it)| {
+        it.shard.cluster().groups.topology_group().is_some_and(|group| group.is_leader())
+    });
+    let source_shard = topology_leader.unwrap().1.shard.cluster().view.shard_id();
+    let topology = harness.nodes.topology().unwrap();
+    let keys = ["a", "b"].map(|key| (key, Slot::of_key(key.as_bytes())));
+    let is_on_source = |slot| topology.shard_of(slot).unwrap().id == source_shard;
+    let (key, slot) = keys.into_iter().find(|(_, slot)| is_on_source(*slot)).unwrap();
+    let (sources, targets): (Vec<_>, Vec<_>) = (0..6).partition(|node| {
+        let server = harness.nodes.machine(*node).running_server().unwrap();
+        server.shard.cluster().view.shard_id() == source_shard
+    });
+    let leaders = harness.nodes.leaders();
+    let [source, deposed] =
+        [&sources, &targets].map(|nodes| *nodes.iter().find(|it| leaders.contains(it)).unwrap());
+    let (id, number) = (harness.nodes.member_id(deposed).unwrap(), slot.number().to_string());
+    harness.spawn_admin_task(async move |admin| {
+        admin.send_to(source, &["SET", key, "value"]).await;
+        let start = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &number, &number, "NODE", &id];
+        admin.send_to(source, &start).await;
+    });
+
+    let server = harness.nodes.machine(deposed).running_server().unwrap();
+    let engine = testing::engine(&server.shard).unchecked();
+    let state = || engine.borrow().keyspace().slots().state(slot);
+    let set_deposed = |harness: &Harness, is_dropping| {
+        for follower in targets.iter().filter(|node| **node != deposed) {
+            set_dropping(harness, (deposed, *follower), is_dropping);
+            set_dropping(harness, (*follower, deposed), is_dropping);
+        }
+    };
+    run_until(harness, clock, |_| state() == SlotState::Staged);
+    set_deposed(harness, true);
+    let view = &server.shard.cluster().view;
+    run_until(harness, clock, |_| view.topology().shard_of(slot).unwrap().id != source_shard);
+    run_for(harness, clock, Duration::from_millis(200));
+    assert_eq!(state(), SlotState::Staged);
+
+    set_deposed(harness, false);
+    run_until(harness, clock, |_| state() == SlotState::Served);
+    assert_eq!(engine.borrow().keyspace().database(0).slot_len(slot), 1);
+    assert_eq!(panics::take_first(), None);
 }

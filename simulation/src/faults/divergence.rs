@@ -11,14 +11,18 @@ use super::{Fault, event, pick_index};
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 
-/// Adds a key on one node. It is always the same key, so that a majority of three replicas agrees.
+/// It is always the same key, so that a majority of three replicas agrees. A shard keeps it if
+/// that majority has it, even in a slot of another shard.
+pub const INJECTED_KEY: &str = "corrupted";
+
+/// Adds [`INJECTED_KEY`] on one node.
 pub fn corrupt_state(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
     let victim = pick_index(rng, spec.node_count());
     event(format!("CorruptState({victim:?})"), move |harness| {
         let Some(node) = harness.nodes.machine(victim).running_server() else { return };
         let Ok(mut engine) = testing::engine(&node.shard).try_borrow_mut() else { return };
         let (mut payload, stamp) = (Vec::new(), engine.last_stamp());
-        encode_command(&mut payload, ["SET", "corrupted", "1"].map(str::as_bytes).into_iter());
+        encode_command(&mut payload, ["SET", INJECTED_KEY, "1"].map(str::as_bytes).into_iter());
         let mut entry = engine.begin_entry(stamp, Interests::default());
         entry.run_payload(&payload).expect("SET is a known command");
         entry.finish();

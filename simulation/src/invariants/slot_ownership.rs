@@ -17,6 +17,8 @@ use quoris_engine::{Engine, SLOT_COUNT, Slot, SlotState, SlotStates};
 use quoris_topology::Topology;
 use quoris_types::LogIndex;
 
+use crate::faults::divergence::INJECTED_KEY;
+
 /// The latest observed slot states of all shards.
 #[derive(Debug, Default)]
 pub struct SlotOwnership {
@@ -132,10 +134,14 @@ impl SlotOwnership {
             .filter(|database| !database.is_empty())
             .collect();
         for slot in Slot::all() {
-            let count: usize = databases.iter().map(|database| database.slot_len(slot)).sum();
             let state = shard_slots.states.state(slot);
             let is_migrating = matches!(state, SlotState::Staged | SlotState::Sealed);
-            if count > 0 && !is_migrating && !shard_slots.owns(slot) {
+            if is_migrating || shard_slots.owns(slot) {
+                continue;
+            }
+            let entries = databases.iter().flat_map(|it| it.slot_entries(slot));
+            let count = entries.filter(|entry| entry.key() != INJECTED_KEY.as_bytes()).count();
+            if count > 0 {
                 let number = slot.number();
                 return Err(format!(
                     "shard {shard} holds {count} keys of slot {number}: {state:?}"
@@ -221,6 +227,8 @@ mod tests {
     #[test]
     fn detects_keys_in_foreign_slot() {
         let (owners, mut engine) = (owners(), engine());
+        apply_command(&mut engine, &format!("set {INJECTED_KEY} 1"));
+        assert_eq!(owners.check_keys("two", &engine), Ok(()));
         apply_command(&mut engine, "set key value");
         assert_eq!(owners.check_keys("one", &engine), Ok(()));
         let error = owners.check_keys("two", &engine).expect_err("the shard owns no slots");

@@ -5,6 +5,7 @@
 
 use quoris_engine::SlotChange;
 use quoris_topology::migration::{LocalSlotState, Phase, Side, Step, TargetAction};
+use tokio::time::Instant;
 
 use super::{LeaderJobContext, SlotReceiver};
 use crate::proposals::ProposalOutcome;
@@ -33,9 +34,13 @@ pub(super) async fn run(ctx: &LeaderJobContext, receiver: &SlotReceiver) {
                 continue;
             }
             TargetAction::Serve => {
-                // A shard without persistence may have resumed from a lagging replica.
+                // A shard without persistence may have resumed from a lagging replica. A deposed
+                // leader may have missed later attempts, but cannot commit the transition.
+                let group = ctx.access.group.get();
                 debug_assert!(
-                    attempt == job.attempt || ctx.access.group.get().is_in_memory(),
+                    attempt == job.attempt
+                        || group.is_in_memory()
+                        || !group.can_read(Instant::now()),
                     "the staged keys are of the decided attempt"
                 );
                 assert_eq!(job.phase, Phase::Moved, "only the owner serves staged keys");
