@@ -76,6 +76,22 @@ impl VictimSelector {
     }
 }
 
+/// An entry that has been proposed and is not yet applied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Proposal {
+    Eviction { bytes: u64 },
+    OomState,
+}
+
+impl Proposal {
+    fn freed_bytes(&self) -> u64 {
+        match self {
+            Self::Eviction { bytes } => *bytes,
+            Self::OomState => 0,
+        }
+    }
+}
+
 /// Decides when to evict, and whether memory is full.
 pub(crate) struct Eviction {
     /// Whether writes that need memory must be rejected. `None` until that has been determined for
@@ -83,8 +99,8 @@ pub(crate) struct Eviction {
     is_full: Cell<Option<bool>>,
     /// Whether a write may be waiting for the lazy-free thread.
     is_lazy_free_awaited: Cell<bool>,
-    /// The bytes that each entry in flight will free, oldest first.
-    in_flight: RefCell<VecDeque<u64>>,
+    /// Oldest first.
+    in_flight: RefCell<VecDeque<Proposal>>,
     lazy_free: Rc<LazyFree>,
     selector: VictimSelector,
     engine: Rc<EngineCell>,
@@ -123,7 +139,7 @@ impl Eviction {
     #[inline]
     pub(crate) fn on_proposal_done(&self, tag: Option<u64>) {
         if tag == Some(EVICTION) {
-            let bytes = self.in_flight.borrow_mut().pop_front().unwrap_or(0);
+            let bytes = self.in_flight.borrow_mut().pop_front().map_or(0, |it| it.freed_bytes());
             self.accountant.note_allocation(bytes as usize);
         } else if self.host.get().memory_limit().is_some_and(|limit| limit.policy.is_none()) {
             self.is_full.set(None);
@@ -154,8 +170,7 @@ impl Eviction {
 
     /// Replicates that memory is no longer full, if the next script would otherwise be refused.
     pub(crate) fn clear_stale_oom_state(&self) {
-        // Only a proposal of that setting frees nothing.
-        let may_be_set = self.in_flight.borrow().contains(&0)
+        let may_be_set = self.in_flight.borrow().contains(&Proposal::OomState)
             || self.engine.try_metadata().is_ok_and(|it| it.settings().out_of_memory);
         if may_be_set && !self.recheck_full() {
             self.replicate_oom_state(true);
@@ -169,7 +184,7 @@ impl Eviction {
     }
 
     pub(crate) fn is_evicting(&self) -> bool {
-        self.in_flight.borrow().iter().any(|bytes| *bytes > 0)
+        self.in_flight.borrow().iter().any(|it| it.freed_bytes() > 0)
     }
 
     /// Whether an eviction is in flight, deleted values are being freed or buffers fill the process,
@@ -259,7 +274,7 @@ impl Eviction {
         if keys.is_empty() {
             return false;
         }
-        self.in_flight.borrow_mut().push_back(bytes as u64);
+        self.in_flight.borrow_mut().push_back(Proposal::Eviction { bytes: bytes as u64 });
         let command = if policy.volatile_only { "quoris.evict-volatile" } else { "quoris.evict" };
         self.writes.propose(EVICTION, removal_payload(command, &keys));
         (bytes as u64) < excess
@@ -269,7 +284,7 @@ impl Eviction {
     pub(crate) fn used_bytes(&self) -> u64 {
         self.accountant
             .data_bytes()
-            .saturating_sub(self.in_flight.borrow().iter().sum())
+            .saturating_sub(self.in_flight.borrow().iter().map(Proposal::freed_bytes).sum())
             .max(USED_BYTES_MIN)
     }
 
@@ -280,7 +295,7 @@ impl Eviction {
         if (force || engine.settings().out_of_memory != is_full) && self.writes.are_allowed() {
             let value = if is_full { "yes" } else { "no" };
             let payload = command_payload(&["quoris.setting", Settings::OUT_OF_MEMORY, value]);
-            self.in_flight.borrow_mut().push_back(0);
+            self.in_flight.borrow_mut().push_back(Proposal::OomState);
             self.writes.propose(EVICTION, payload);
         }
     }
