@@ -30,7 +30,8 @@ fn change_functions(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> 
             wait_for_script_end(cx.gateway, deadline).await?;
             cx.gateway.acl.check_again(cx.session, &request)
         };
-        let dry_run = cx.server.shard.change_functions(&args, admit).await?;
+        let may_be_broadcast = !cx.session.is_standalone();
+        let dry_run = cx.server.shard.change_functions(&args, may_be_broadcast, admit).await?;
         cx.reply(|reply| dry_run.write_reply(reply))
     })
 }

@@ -44,17 +44,25 @@ impl Engine {
         self.scripting.functions.write_engines(reply);
     }
 
-    /// Dry-runs a request that changes functions.
+    /// Dry-runs a request that changes functions. If `may_be_broadcast`, its client may have sent it
+    /// to another shard too, so it may repeat a change that came from there.
     ///
     /// # Errors
     /// Returns the error reply that the request would produce.
-    pub fn dry_run_function_change(&self, args: &Args<'_>) -> Result<FunctionDryRun> {
+    pub fn dry_run_function_change(
+        &self,
+        args: &Args<'_>,
+        may_be_broadcast: bool,
+    ) -> Result<FunctionDryRun> {
         let change = Change::parse(args)?;
-        let current = &self.scripting.functions;
+        let mut current = self.scripting.functions.clone();
+        if !may_be_broadcast {
+            current.reset_cluster_state();
+        }
         let mut next = current.clone();
         let change_reply =
             next.apply(change, &mut ManifestBuilder::new(&mut *self.scripting.borrow_host()?))?;
-        if !next.has_same_libraries(current) {
+        if !next.has_same_libraries(&current) {
             let sources = next.sources().map(<[u8]>::to_vec).collect();
             return Ok(FunctionDryRun {
                 reply: change_reply,

@@ -25,6 +25,7 @@ impl FunctionLibraries {
     pub(crate) async fn change(
         &self,
         args: &Args<'_>,
+        may_be_broadcast: bool,
         admit: impl AsyncFn(Instant) -> Result,
     ) -> Result<FunctionDryRun> {
         let timing = self.cluster.peers.timing();
@@ -42,7 +43,7 @@ impl FunctionLibraries {
             let mut plan = timeout_at(deadline, self.engine.borrow_committed())
                 .await
                 .map_err(|_| TOPOLOGY_UNAVAILABLE)?
-                .dry_run_function_change(args)?;
+                .dry_run_function_change(args, may_be_broadcast)?;
             let Some(sources) = plan.sources.take() else {
                 self.record_requested(&plan.already_applied_libraries).await;
                 return Ok(plan);

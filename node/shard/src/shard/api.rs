@@ -208,7 +208,8 @@ impl Shard {
 
     /// Executes the `FUNCTION` command in `args` across the cluster. `admit` is called before each
     /// attempt, once this node has the current users. It completes when no script is paused, and fails
-    /// at the given deadline or if the client has lost its permission.
+    /// at the given deadline or if the client has lost its permission. If `may_be_broadcast`, the
+    /// command may repeat a change that came from another shard.
     ///
     /// # Errors
     /// Returns the command's own error, or an error if the topology group does not commit the change in
@@ -216,9 +217,10 @@ impl Shard {
     pub async fn change_functions(
         &self,
         args: &Args<'_>,
+        may_be_broadcast: bool,
         admit: impl AsyncFn(Instant) -> quoris_engine::Result,
     ) -> quoris_engine::Result<FunctionDryRun> {
-        self.libraries.change(args, admit).await
+        self.libraries.change(args, may_be_broadcast, admit).await
     }
 }
 
