@@ -447,6 +447,9 @@ pub trait Scripts<C> {
     /// Whether a scripting command is declared not to write.
     fn is_read_only_script(&self, command: &CommandInfo, args: &Args<'_>) -> bool;
 
+    /// Whether the flags of its script prevent a scripting command from starting at `maxmemory`.
+    fn is_denyoom_script(&self, command: &CommandInfo, args: &Args<'_>) -> bool;
+
     /// Runs the first time slice of `body`, which may call [`Scripts::read_script`]. No other
     /// script may be running.
     ///

@@ -211,16 +211,23 @@ fn a_transaction_with_a_script_is_atomic_when_its_shard_becomes_full() {
 }
 
 #[test]
-fn a_script_aborts_its_transaction_on_a_full_shard() {
+fn only_a_script_with_flags_aborts_its_transaction_on_a_full_shard() {
     let cluster = start(1, 1, &[]);
     let client = &mut connect(&cluster, 0);
     let library = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
     assert_eq!(text(&client.0.call(&["FUNCTION", "LOAD", library]).unwrap()), "l");
     client.call("SETRANGE a 4000000 1; CONFIG SET maxmemory 1mb");
     wait::until("the shard is full", || client.call("SET b 1").contains("OOM").then_some(()));
-    for script in [&setrange_script("b", 1), r##"EVAL "#!lua\nreturn 1" 0"##, "FCALL f 0"] {
+    for script in [r##"EVAL "#!lua\nreturn 1" 0"##, "FCALL f 0"] {
         let replies = client.call(&format!("MULTI; DEL a; {script}; EXEC"));
         assert!(replies.contains("EXECABORT") && client.call("EXISTS a") == "1", "{replies}");
+    }
+    // Redis 8 runs these, so that scripts can drain a queue. Redis 7 refuses every transaction.
+    for script in [r##"EVAL "#!lua flags=allow-oom\nreturn 2" 0"##, "EVAL 'return 2' 0"] {
+        assert_eq!(
+            client.call(&format!("MULTI; DEL b; {script}; EXEC")),
+            "OK; QUEUED; QUEUED; [0 2]"
+        );
     }
 }
 
@@ -234,6 +241,20 @@ fn a_script_can_write_as_soon_as_memory_has_been_freed() {
         wait::until("scripts are refused", || client.call(&script).contains("OOM").then_some(()));
         client.call("DEL a");
         assert_eq!(client.call(&script), "nil");
+    }
+}
+
+#[test]
+fn a_change_of_functions_cannot_be_repeated_through_another_shard() {
+    let cluster = start(2, 1, &[]);
+    let [client, other] = &mut [0, 1].map(|node| connect(&cluster, node));
+    let load = r##"FUNCTION LOAD "#!lua name=l\nredis.register_function('f', function() end)""##;
+    for (command, reply, error) in [
+        (load, "l", "ERR Library 'l' already exists"),
+        ("FUNCTION DELETE l", "OK", "ERR Library not found"),
+    ] {
+        assert_eq!(client.call(command), reply);
+        assert_eq!(other.call(command), error);
     }
 }
 

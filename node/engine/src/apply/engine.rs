@@ -24,7 +24,8 @@ use crate::command::propagation::{
     self, BufferMark, PropagationNotes, ReplicationBuffer, ReplicationStream,
 };
 use crate::command::scripting::{
-    Caller, EvaluatedScripts, ReadOnlyReason, ScriptControl, ScriptHooks, ScriptHost, Scripting,
+    Caller, EvaluatedScripts, ReadOnlyReason, ScriptControl, ScriptFlags, ScriptHooks, ScriptHost,
+    Scripting,
 };
 use crate::command::spec::Group;
 use crate::command::{Args, Command, CommandTable, PreparedKey, Run, find_subcommand};
@@ -259,6 +260,13 @@ impl Engine {
     /// can run as the read-only variant of the command (such as `EVAL_RO`).
     pub fn is_read_only_script(&self, command: &Command, args: &Args<'_>) -> bool {
         self.scripting.declares_no_writes(command.spec.name, &args[1])
+    }
+
+    /// Returns whether `maxmemory` prevents the script or function named by the request from
+    /// starting.
+    pub fn is_denyoom_script(&self, command: &Command, args: &Args<'_>) -> bool {
+        let flags = || self.scripting.flags_of(command.spec.name, &args[1]);
+        args.len() > 1 && flags().is_some_and(ScriptFlags::is_denyoom)
     }
 
     /// Prepares for scripts that run outside a log entry. The keys they read are recorded if

@@ -153,9 +153,9 @@ impl Runner<'_> {
         transaction.has_scripts |= entry.uses_interpreter;
         transaction.has_leader_only_read |= entry.is_leader_only_read;
         transaction.pauses_as_write |= pauses_as_write;
-        // A script could be refused after the commands before it have been applied.
-        transaction.is_denyoom |=
-            kind == ItemKind::Write && (entry.has(Flags::DENYOOM) || entry.uses_interpreter);
+        transaction.is_denyoom |= kind == ItemKind::Write
+            && (entry.has(Flags::DENYOOM)
+                || entry.uses_interpreter && self.gateway.service.is_denyoom_script(entry, &args));
         transaction.needs_budget |= kind == ItemKind::Write && entry.needs_budget;
         if entry.multi_role == MultiRole::Select {
             let db_count = config.databases() as u16;

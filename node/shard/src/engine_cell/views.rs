@@ -62,6 +62,7 @@ impl<'e> Metadata<'e> {
         ) -> Victims;
         fn has_irreversible_writes() -> bool;
         fn is_read_only_script(command: &Command, args: &Args<'_>) -> bool;
+        fn is_denyoom_script(command: &Command, args: &Args<'_>) -> bool;
         fn evaluated_scripts() -> Rc<EvaluatedScripts>;
         fn clear_local_scripts();
         fn scripting_stats() -> ScriptingStats;

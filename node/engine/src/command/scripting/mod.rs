@@ -315,15 +315,18 @@ impl Scripting {
 
     /// Returns whether `target`, the script or function that `command` runs, declares `no-writes`.
     pub(crate) fn declares_no_writes(&self, command: &str, target: &[u8]) -> bool {
-        let flags = match command {
+        (command != "evalsha" || self.may_have_no_writes_script())
+            && self.flags_of(command, target).is_some_and(|it| it.has(ScriptFlags::NO_WRITES))
+    }
+
+    /// The flags of `target`, if it exists and `command` may run it as a write.
+    pub(crate) fn flags_of(&self, command: &str, target: &[u8]) -> Option<ScriptFlags> {
+        match command {
             "eval" => shebang::parse(target).ok().map(|(flags, _)| flags),
-            "evalsha" if self.may_have_no_writes_script() => Sha::parse(target)
-                .and_then(|sha| self.find_for_read(&sha))
-                .map(|script| script.flags),
+            "evalsha" => Some(self.find_for_read(&Sha::parse(target)?)?.flags),
             "fcall" => self.functions.find(target).map(|function| function.flags),
             _ => None,
-        };
-        flags.is_some_and(|flags| flags.has(ScriptFlags::NO_WRITES))
+        }
     }
 
     fn may_have_no_writes_script(&self) -> bool {

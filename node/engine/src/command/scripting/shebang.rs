@@ -33,6 +33,11 @@ impl ScriptFlags {
         ("allow-cross-slot-keys", Self::ALLOW_CROSS_SLOT_KEYS),
     ];
 
+    /// Returns whether `maxmemory` prevents the script from starting.
+    pub(crate) fn is_denyoom(self) -> bool {
+        ![Self::NO_SHEBANG, Self::ALLOW_OOM, Self::NO_WRITES].iter().any(|flag| self.has(*flag))
+    }
+
     /// Returns whether all flags in `other` are set.
     pub const fn has(self, other: ScriptFlags) -> bool {
         self.0 & other.0 == other.0

@@ -166,7 +166,7 @@ pub(in crate::commands) fn run_as_write(
     reply: &mut Writer<'_>,
 ) -> Result {
     check_no_cluster_flag(&cx.entry.settings(), script.flags)?;
-    if is_denied_by_oom(&cx.entry.settings(), script.flags) {
+    if cx.entry.settings().out_of_memory && script.flags.is_denyoom() {
         return Err(SCRIPT_OOM);
     }
     cx.with_host(|cx, host| cx.entry.run(host, script, parameters, reply))
@@ -189,12 +189,6 @@ pub(in crate::commands) fn run_as_read(
     }
     let mut dispatcher = ReadDispatcher::new(cx, &parameters);
     cx.scripting.borrow_host()?.run(script, parameters, &mut dispatcher, reply)
-}
-
-/// Returns whether `maxmemory` prevents a script with declared flags from running.
-fn is_denied_by_oom(settings: &Settings, flags: ScriptFlags) -> bool {
-    let exempt = [ScriptFlags::NO_SHEBANG, ScriptFlags::ALLOW_OOM, ScriptFlags::NO_WRITES];
-    settings.out_of_memory && !exempt.iter().any(|flag| flags.has(*flag))
 }
 
 fn check_no_cluster_flag(settings: &Settings, flags: ScriptFlags) -> Result {

@@ -15,7 +15,7 @@ use quoris_consensus::Outcome;
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::sessions::RequestMarker;
-use quoris_engine::spec::Group;
+use quoris_engine::spec::{Flags, Group};
 use quoris_engine::{Args, CommandError, PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
 use quoris_resp::{Protocol, Writer, parse_i64, split_reply};
 use quoris_shard_api::{
@@ -267,8 +267,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
         output: &mut Vec<u8>,
     ) {
         if indexes.len() > 1 {
-            let error =
-                self.is_denied_by_oom(&batch.items[indexes.clone()]).then_some(OUT_OF_MEMORY);
+            let error = self.is_denied_by_oom(batch, indexes.clone()).then_some(OUT_OF_MEMORY);
             let entry = self.speculation.entry();
             entry.begin_atomic();
             self.transaction = Some(RunningTransaction {
@@ -298,10 +297,15 @@ impl<'a, F: Frontend> Executor<'a, F> {
 
     /// Whether the shard has become too full for a transaction since it was admitted. Otherwise
     /// only its scripts would fail.
-    fn is_denied_by_oom(&self, items: &[Item]) -> bool {
-        let mut writes = items.iter().filter(|item| item.kind == ItemKind::Write);
-        self.service.engine.metadata().settings().out_of_memory
-            && writes.any(|item| self.service.command(item.command_index).uses_interpreter)
+    fn is_denied_by_oom(&self, batch: &Batch<F>, indexes: Range<usize>) -> bool {
+        let engine = self.service.engine.metadata();
+        let writes = batch.items[indexes].iter().filter(|item| item.kind == ItemKind::Write);
+        let mut writes = writes.map(|item| (self.service.command(item.command_index), item));
+        engine.settings().out_of_memory
+            && writes.clone().any(|(it, _)| it.uses_interpreter)
+            && writes.any(|(it, item)| {
+                it.has(Flags::DENYOOM) || engine.is_denyoom_script(it.command, &batch.args(item))
+            })
     }
 
     /// Records the replies to the forwarded `items`, which have just run.

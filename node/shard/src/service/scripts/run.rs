@@ -133,6 +133,10 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
         self.engine.metadata().is_read_only_script(command.command, args)
     }
 
+    fn is_denyoom_script(&self, command: &CommandInfo, args: &Args<'_>) -> bool {
+        self.engine.metadata().is_denyoom_script(command.command, args)
+    }
+
     fn run_on_fiber(self: Rc<Self>, body: Box<dyn FnOnce() -> Vec<u8>>) -> io::Result<FiberResult> {
         let mut fiber = ScriptFiber::new(self, body)?;
         Ok(match fiber.run_slice() {
