@@ -357,17 +357,21 @@ impl Nodes {
         })
     }
 
-    /// Reports each member's applied index and slot states to the ownership checker.
+    /// Reports each member's applied index and slot states to the ownership checker. A member
+    /// without a valid state serves nothing, and its index advances without its slot states.
     ///
     /// # Errors
     /// See [`SlotOwnership::observe`].
     pub fn report_ownership(&self, owners: &mut SlotOwnership) -> Result<(), String> {
-        for (_, node) in self.members().filter(|(_, node)| !node.shard.is_installing_snapshot()) {
+        for (_, node) in self.members().filter(|(_, node)| node.shard.has_valid_state()) {
             let Some(index) = node.shard.try_group().and_then(|group| group.status().applied)
             else {
                 continue;
             };
-            let Ok(engine) = testing::engine(&node.shard).try_borrow() else { continue };
+            // A speculation changes no slot state, and its leader may be the only valid replica.
+            let Ok(engine) = testing::engine(&node.shard).unchecked().try_borrow() else {
+                continue;
+            };
             owners.observe(&shard_of(&node), index.index, &engine)?;
         }
         Ok(())
