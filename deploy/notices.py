@@ -68,7 +68,7 @@ def crate_notices():
 
 
 def dashboard_notices():
-    for package in run_json("node", "--input-type=module", "--eval", VITE_LICENSES, cwd=ROOT / "node/dashboard"):
+    for package in run_json("node", "--input-type=module", "--eval", VITE_LICENSES, cwd=ROOT / "node/ops/dashboard"):
         yield "npm package {name} {version} ({identifier})".format_map(package), package["text"]
 
 

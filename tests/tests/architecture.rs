@@ -17,6 +17,9 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 const DETERMINISTIC_CRATES: [&str; 4] =
     ["quoris-types", "quoris-resp", "quoris-engine", "quoris-topology"];
 
+/// The folders of `node/`, from the lowest layer to the highest.
+const LAYERS: [&str; 6] = ["base", "state", "replication", "serving", "ops", "server"];
+
 /// Dependencies that provide clocks, files, sockets, threads or randomness.
 const IMPURE_DEPENDENCIES: [&str; 16] = [
     "async-std",
@@ -73,6 +76,13 @@ fn graph_of_manifests() -> Graph {
     packages().iter().map(|package| (name(package), workspace_dependencies(package))).collect()
 }
 
+/// Returns the directory of each workspace crate.
+fn crate_dirs() -> BTreeMap<String, PathBuf> {
+    let text = |value: &Value| value.as_str().expect("the value is a string").to_owned();
+    let dir = |package: &Value| Path::new(&text(&package["manifest_path"])).with_file_name("");
+    packages().iter().map(|package| (text(&package["name"]), dir(package))).collect()
+}
+
 /// The list under "Crate graph": `- a → b, c`, names in backquotes.
 fn documented_graph() -> Graph {
     let document = read(&root().join("ARCHITECTURE.md"));
@@ -102,6 +112,22 @@ fn crate_graph_matches_architecture_doc() {
             line(&documented, name),
             "left is the Cargo.toml of {name}, right is ARCHITECTURE.md"
         );
+    }
+}
+
+#[test]
+fn node_crates_depend_only_on_their_own_and_lower_layers() {
+    let dirs = crate_dirs();
+    let layer = |name: &String| {
+        let folder = dirs[name].strip_prefix(root().join("node")).ok()?.iter().next()?;
+        let layer = LAYERS.iter().position(|layer| folder == *layer);
+        Some(layer.unwrap_or_else(|| panic!("{name} is in none of the folders {LAYERS:?}")))
+    };
+    for (name, dependencies) in &graph_of_manifests() {
+        let Some(own) = layer(name) else { continue };
+        for dependency in dependencies.iter().filter(|it| *it != "quoris-proto") {
+            assert!(layer(dependency).is_some_and(|it| it <= own), "{name} uses {dependency}");
+        }
     }
 }
 
@@ -144,7 +170,7 @@ fn release_builds_keep_debug_events() {
 #[test]
 fn only_tests_reach_the_engine_of_a_shard() {
     let mut sources = Vec::new();
-    for name in ["admin", "commands", "interop", "server"] {
+    for name in ["ops/admin", "serving/commands", "serving/interop", "server"] {
         collect_sources(&root().join("node").join(name).join("src"), &mut sources);
     }
     sources.retain(|path| read(path).contains("testing::"));
@@ -162,7 +188,7 @@ fn gateway_has_no_access_to_raft_storage_or_the_shard() {
 #[test]
 fn import_cycles_span_at_most_three_modules() {
     for name in ["gateway", "shard", "cluster", "consensus", "commands"] {
-        let graph = module_graph(&root().join("node").join(name).join("src"));
+        let graph = module_graph(&crate_dirs()[&format!("quoris-{name}")].join("src"));
         assert!(graph.values().flatten().count() > 10, "{name}: too few imports were found");
         for module in graph.keys() {
             let mut cycle = reachable(&graph, module);
@@ -174,7 +200,7 @@ fn import_cycles_span_at_most_three_modules() {
 
 #[test]
 fn only_speculation_and_snapshots_bypass_the_phase_of_the_engine() {
-    let (dir, mut sources) = (root().join("node/shard/src"), Vec::new());
+    let (dir, mut sources) = (root().join("node/serving/shard/src"), Vec::new());
     collect_sources(&dir, &mut sources);
     sources.retain(|path| code_of(path).contains(".unchecked()"));
     sources.sort();
@@ -190,7 +216,7 @@ fn engine_layers_import_only_lower_ones() {
         "apply" | "lib" => 4,
         _ => 0,
     };
-    let graph = module_graph(&root().join("node/engine/src"));
+    let graph = module_graph(&root().join("node/state/engine/src"));
     assert!(graph["apply"].contains("keyspace"), "too few imports were found");
     for (module, imports) in &graph {
         for import in imports {
@@ -293,7 +319,7 @@ fn has_string_error(code: &str) -> bool {
 #[test]
 fn handlers_recognize_keywords_with_the_option_parser() {
     let mut sources = Vec::new();
-    for dir in ["node/engine/src", "node/commands/src/handlers"] {
+    for dir in ["node/state/engine/src", "node/serving/commands/src/handlers"] {
         collect_sources(&root().join(dir), &mut sources);
     }
     sources.retain(|path| {

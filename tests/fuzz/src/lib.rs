@@ -18,11 +18,11 @@ pub mod resp;
 pub mod serialized;
 
 // Shared with the tests of the engine.
-#[path = "../../../node/engine/tests/support/allocator.rs"]
+#[path = "../../../node/state/engine/tests/support/allocator.rs"]
 pub mod allocator;
-#[path = "../../../node/engine/tests/support/generate.rs"]
+#[path = "../../../node/state/engine/tests/support/generate.rs"]
 pub mod generate;
-#[path = "../../../node/engine/tests/support/payload.rs"]
+#[path = "../../../node/state/engine/tests/support/payload.rs"]
 pub mod payload;
 
 use std::fs;

@@ -13,7 +13,7 @@
 //! make differential SEEDS=1 FROM=77   # one scenario
 //! ```
 
-#[path = "../../../node/engine/tests/oracle/grammar.rs"]
+#[path = "../../../node/state/engine/tests/oracle/grammar.rs"]
 mod grammar;
 
 mod harness;

@@ -1,5 +1,5 @@
 //! Accepted differences from Redis 8.8. Differences in the replies of single commands are listed
-//! in `node/engine/tests/oracle`.
+//! in `node/state/engine/tests/oracle`.
 
 use quoris_resp::Reply;
 

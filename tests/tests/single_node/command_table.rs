@@ -1,7 +1,7 @@
 //! Command metadata compared with redis-server 8.8: the reference tables used by the gateway's
 //! tests match its `COMMAND` reply, and `COMMAND DOCS` describes the same syntax.
 
-#[path = "../../../node/commands/src/handlers/command/info_line.rs"]
+#[path = "../../../node/serving/commands/src/handlers/command/info_line.rs"]
 mod described;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +12,8 @@ use quoris_tests::client::query;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 
-const NAMES: &str = include_str!("../../../node/commands/src/handlers/command/redis_8_8_names.txt");
-const TABLE: &str = include_str!("../../../node/commands/src/handlers/command/redis_8_8.txt");
+const NAMES: &str = include_str!("../../../node/serving/commands/src/handlers/command/redis_8_8_names.txt");
+const TABLE: &str = include_str!("../../../node/serving/commands/src/handlers/command/redis_8_8.txt");
 
 /// Commands whose documented arguments differ from Redis, with the reason.
 const KNOWN_DIFFERENCES: &[(&str, &str)] = &[

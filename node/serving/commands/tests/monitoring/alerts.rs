@@ -8,7 +8,7 @@ const INTRODUCTION: &str = "\
 # Alert rules for Prometheus, for any number of clusters: `rule_files: [alerts.yaml]`.
 #
 # Generated from the metric definitions. To change a rule, edit
-# node/commands/tests/monitoring/alerts.rs and run
+# node/serving/commands/tests/monitoring/alerts.rs and run
 #
 #   UPDATE_GOLDENFILES=1 cargo test -p quoris-commands monitoring::
 

@@ -1,7 +1,7 @@
 //! Generates the manual's server command reference from the command declarations, and checks that
 //! the checked-in page matches.
 
-#[path = "../../engine/tests/support/page.rs"]
+#[path = "../../../state/engine/tests/support/page.rs"]
 mod page;
 
 use quoris_commands::handlers::FAMILIES;
@@ -40,7 +40,7 @@ fn commands() -> Vec<page::NamedCommand> {
 /// `UPDATE_GOLDENFILES=1 cargo test -p quoris-commands reference::` brings the page up to date.
 #[test]
 fn the_page_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/server-commands.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/server-commands.md");
     page::check(path, &page::markdown(INTRODUCTION, &GROUPS, &commands()));
 }
 

@@ -32,7 +32,7 @@ and refuses those marked *per node*.
 `role name rule …` adds a [role](../operations/security.md#roles), and `rename-command old new` gives a command
 [another name](../operations/security.md#renaming-commands).
 
-This page is generated from the declarations in `node/config/src/table`.
+This page is generated from the declarations in `node/base/config/src/table`.
 ";
 
 const SAMPLE_INTRODUCTION: &str = "\
@@ -236,7 +236,7 @@ mod tests {
     /// Compares a generated file with the checked-in copy. To update the copy, run
     /// `UPDATE_GOLDENFILES=1 cargo test -p quoris-config reference`.
     fn check_golden_file(name: &str, generated: &str) {
-        let path = format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"));
+        let path = format!("{}/../../../{name}", env!("CARGO_MANIFEST_DIR"));
         if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
             std::fs::write(&path, generated).expect("failed to write the golden file");
         }

@@ -34,7 +34,7 @@ pub fn dashboard() -> String {
     let dashboard_json = json!({
         "title": "Quoris",
         "uid": "quoris",
-        "description": "Generated from the metric definitions: see node/commands/tests/monitoring/panels.rs.",
+        "description": "Generated from the metric definitions: see node/serving/commands/tests/monitoring/panels.rs.",
         "tags": ["quoris", "redis"],
         "schemaVersion": 39,
         "editable": true,

@@ -2,7 +2,7 @@
 //!
 //! | path | used by | content |
 //! |---|---|---|
-//! | `/` | operators | the dashboard; its source is in `node/dashboard/` |
+//! | `/` | operators | the dashboard; its source is in `node/ops/dashboard/` |
 //! | `/api/…` | the dashboard | command execution and cluster status; see the `api` module |
 //! | `/metrics` | Prometheus | metrics of all nodes of the process, in text format |
 //! | `/healthz` | liveness probes | success while the process responds and no disk is hung |

@@ -14,7 +14,7 @@ use std::path::Path;
 /// `UPDATE_GOLDENFILES=1 cargo test -p quoris-commands monitoring::` brings the files up to
 /// date.
 fn check_up_to_date(name: &str, generated: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/monitoring").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../deploy/monitoring").join(name);
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(&path, generated).expect("the file can be written");
     }

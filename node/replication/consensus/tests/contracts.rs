@@ -134,7 +134,7 @@ fn commit_indexes_in_append_requests_do_not_end_the_catch_up() {
 /// Cargo only warns if openraft asks for a version that the patch does not provide.
 #[test]
 fn openraft_uses_the_histogram_stub() {
-    let packages = include_str!("../../../Cargo.lock").split("[[");
+    let packages = include_str!("../../../../Cargo.lock").split("[[");
     let found: Vec<_> = packages.filter(|it| it.contains("name = \"base2histogram\"")).collect();
     let is_stub = |it: &str| it.starts_with("package") && !it.contains("source =");
     assert!(matches!(found[..], [package] if is_stub(package)), "{found:?}");

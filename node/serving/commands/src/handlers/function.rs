@@ -1,5 +1,5 @@
 //! `FUNCTION` subcommands whose changes must be agreed on cluster-wide. See
-//! `node/shard/src/libraries/`.
+//! `node/serving/shard/src/libraries/`.
 
 use std::time::Duration;
 

@@ -44,6 +44,6 @@ const GROUPS: [(Group, &str); 13] = [
 #[test]
 fn reference_page_is_up_to_date() {
     let all = page::named_commands(FAMILIES.iter().copied().flatten());
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/commands.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/commands.md");
     page::check(path, &page::markdown(INTRODUCTION, &GROUPS, &all));
 }
