@@ -177,7 +177,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "an upgrade is finalized before the data directories are prepared",
         arguments: "--profile upgrades",
-        file: "node/replication/cluster/src/finalize.rs",
+        file: "node/replication/cluster/src/operations/finalize.rs",
         original: "self.poll_versions(nodes, version, |report| report.directory >= version).await?;",
         replacement: "if !ENABLED { ORIGINAL }",
     },
@@ -212,14 +212,14 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "without persistence, a node with a full disk never campaigns",
         arguments: "--profile no-persistence",
-        file: "node/replication/cluster/src/fitness.rs",
+        file: "node/replication/cluster/src/fitness/mod.rs",
         original: "!group.has_fault()",
         replacement: "!ENABLED && ORIGINAL",
     },
     Mutant {
         description: "without persistence, a node with a full disk keeps its old topology",
         arguments: "--profile no-persistence",
-        file: "node/replication/cluster/src/topology_poll.rs",
+        file: "node/replication/cluster/src/operations/topology_poll.rs",
         original: "copy.index > cluster.proposer.local_index()",
         replacement: "!ENABLED && ORIGINAL",
     },
@@ -233,7 +233,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "without persistence, a snapshot waits for an entry that cannot commit",
         arguments: "--profile no-persistence --workload scripts",
-        file: "node/replication/consensus/src/machine_adapter.rs",
+        file: "node/replication/consensus/src/machine/adapter.rs",
         original: "request.isolation == Isolation::Appended",
         replacement: "ORIGINAL && !ENABLED",
     },
@@ -496,7 +496,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a leader serves reads after its lease has expired",
         arguments: "--profile outages",
-        file: "node/replication/consensus/src/lease.rs",
+        file: "node/replication/consensus/src/leadership/lease.rs",
         original: "deadline == FOREVER ||",
         replacement: "ORIGINAL ENABLED && deadline != NONE ||",
     },
@@ -573,7 +573,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a follower serves reads before it has applied the entries that it missed",
         arguments: "--profile outages",
-        file: "node/replication/consensus/src/catch_up.rs",
+        file: "node/replication/consensus/src/machine/catch_up.rs",
         original: "applied_index_at_least(Some(index)",
         replacement: "applied_index_at_least(Some(if ENABLED { 0 } else { index })",
     },

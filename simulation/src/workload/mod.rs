@@ -12,13 +12,13 @@ mod exactly_once;
 mod expiry;
 mod lease;
 pub mod lock;
+pub mod multi;
 pub mod pubsub;
 pub mod queue;
 pub mod register;
 pub mod relay;
 pub mod script;
 mod settings;
-pub mod transaction;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -95,7 +95,7 @@ impl Workload {
         match self {
             Workload::Registers => register::run(&mut context).await,
             Workload::Appends => append::run(&mut context).await,
-            Workload::Transactions => transaction::run(&mut context).await,
+            Workload::Transactions => multi::run(&mut context).await,
             Workload::Bank => bank::run(&mut context).await,
             Workload::Locks => lock::run(&mut context).await,
             Workload::Queues => queue::run(&mut context).await,
@@ -126,7 +126,7 @@ impl Workload {
             | Workload::ExactlyOnce
             | Workload::Leases => {}
             Workload::Appends => append::finish(&mut context).await,
-            Workload::Transactions => transaction::finish(&mut context).await,
+            Workload::Transactions => multi::finish(&mut context).await,
             Workload::Bank => bank::finish(&mut context).await,
             Workload::Queues => queue::finish(&mut context).await,
             Workload::Relays => relay::finish(&mut context).await,

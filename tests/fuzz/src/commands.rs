@@ -116,7 +116,10 @@ pub(crate) fn golden_scripts(dir: &str) -> Vec<Vec<Vec<u8>>> {
     let requests = |(_, text): (_, Vec<u8>)| {
         lines(&text).filter_map(|line| line.strip_prefix(b"> ")).map(<[u8]>::to_vec).collect()
     };
-    read_files(format!("../../node/state/engine/tests/scripts/{dir}")).into_iter().map(requests).collect()
+    read_files(format!("../../node/state/engine/tests/scripts/{dir}"))
+        .into_iter()
+        .map(requests)
+        .collect()
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {

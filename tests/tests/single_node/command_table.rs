@@ -12,8 +12,10 @@ use quoris_tests::client::query;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 
-const NAMES: &str = include_str!("../../../node/serving/commands/src/handlers/command/redis_8_8_names.txt");
-const TABLE: &str = include_str!("../../../node/serving/commands/src/handlers/command/redis_8_8.txt");
+const NAMES: &str =
+    include_str!("../../../node/serving/commands/src/handlers/command/redis_8_8_names.txt");
+const TABLE: &str =
+    include_str!("../../../node/serving/commands/src/handlers/command/redis_8_8.txt");
 
 /// Commands whose documented arguments differ from Redis, with the reason.
 const KNOWN_DIFFERENCES: &[(&str, &str)] = &[

@@ -38,79 +38,51 @@
 //! `INFO` (`status`). The gateway implements the commands themselves; this crate has no access to
 //! sessions, the engine or the data.
 
-mod addresses;
-mod admin;
-mod balance;
-mod bootstrap;
-mod bootstrap_config;
-mod bus;
 mod cluster;
-mod copies;
-mod digests;
-mod drain;
-mod events;
-mod finalize;
 mod fitness;
 #[cfg(test)]
 pub mod fixture;
-mod gateways;
 mod gossip;
-mod groups;
-mod health;
-mod identity;
-mod invitations;
-mod leaders;
-mod lifecycle;
-mod members;
+mod local;
 mod membership;
-mod memory;
-mod migrations;
-mod monitor;
-mod options;
-mod own_address;
-mod probe;
-mod proposals;
-mod recovery;
-mod redis_replicas;
-mod routes;
-mod state_machine;
-mod status;
-mod sync_pacing;
+mod operations;
+mod peers;
+mod replicas;
 mod tasks;
-mod topology_poll;
-mod versions;
-mod view;
+mod topology;
 
 pub use quoris_topology::Route;
 
-pub use self::addresses::Addresses;
-pub use self::admin::ClusterAdmin;
-pub use self::bootstrap_config::{
+pub use self::cluster::Cluster;
+pub use self::cluster::admin::ClusterAdmin;
+pub use self::cluster::status::Replica;
+pub use self::fitness::drain::Drain;
+pub use self::fitness::{Fitness, GatewayConditions, ReplicaConditions, Unfit, Verdict};
+pub use self::gossip::{Gossip, SettingsStatus};
+pub use self::local::bootstrap_config::{
     BootstrapConfig, BootstrapConfigError, RotationError, RotationStep,
 };
-pub use self::bus::BusListeners;
-pub use self::cluster::Cluster;
-pub use self::digests::{DigestComparison, Digests};
-pub use self::drain::Drain;
-pub use self::finalize::{FinalizeError, FinalizeObstacle, Upgrade};
-pub use self::fitness::{Fitness, GatewayConditions, ReplicaConditions, Unfit, Verdict};
-pub use self::gateways::{GatewayStatus, Gateways, MasterTerm, PortPair};
-pub use self::gossip::{Gossip, SettingsStatus};
-pub use self::groups::Groups;
-pub use self::identity::{Identity, raft_id};
-pub use self::invitations::{MembershipError, ShardChoice};
-pub use self::leaders::Leaders;
+pub use self::local::identity::{Identity, raft_id};
+pub use self::local::options::{ClusterOptions, LocalAddress};
+pub use self::local::versions::Versions;
 pub use self::membership::{
     AcceptPlanError, JoinState, Membership, PlanCheckResult, PlanRejection,
 };
-pub use self::memory::{AttributedMemory, MemoryReport, MemoryReports, ProcessMemory, VoterMemory};
-pub use self::migrations::{MigrationProgress, Migrations};
-pub use self::monitor::PeerMonitor;
-pub use self::options::{ClusterOptions, LocalAddress};
-pub use self::proposals::{CommitError, Proposer};
-pub use self::recovery::RecoveryError;
-pub use self::redis_replicas::RedisReplicas;
-pub use self::status::Replica;
-pub use self::sync_pacing::SyncPacing;
-pub use self::versions::Versions;
-pub use self::view::{ClusterView, RoutingChange};
+pub use self::operations::finalize::{FinalizeError, FinalizeObstacle, Upgrade};
+pub use self::operations::invitations::{MembershipError, ShardChoice};
+pub use self::operations::recovery::RecoveryError;
+pub use self::peers::addresses::Addresses;
+pub use self::peers::bus::BusListeners;
+pub use self::peers::gateways::{GatewayStatus, Gateways, MasterTerm, PortPair};
+pub use self::peers::leaders::Leaders;
+pub use self::peers::monitor::PeerMonitor;
+pub use self::replicas::digests::{DigestComparison, Digests};
+pub use self::replicas::memory::{
+    AttributedMemory, MemoryReport, MemoryReports, ProcessMemory, VoterMemory,
+};
+pub use self::replicas::migrations::{MigrationProgress, Migrations};
+pub use self::replicas::redis_replicas::RedisReplicas;
+pub use self::replicas::sync_pacing::SyncPacing;
+pub use self::topology::groups::Groups;
+pub use self::topology::proposals::{CommitError, Proposer};
+pub use self::topology::view::{ClusterView, RoutingChange};

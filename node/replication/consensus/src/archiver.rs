@@ -24,7 +24,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::log::SegmentStore;
-use crate::machine_adapter::Raft;
+use crate::machine::adapter::Raft;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -106,67 +106,47 @@
 //! [`NotAppended`]: Outcome::NotAppended
 //! [`Unknown`]: Outcome::Unknown
 
-mod apply_backlog;
 mod archiver;
-mod cache_retention;
-mod catch_up;
-mod clock;
-mod codec;
-mod disk_health;
-mod election_gate;
-mod error;
-mod fault;
-mod followers;
+mod disk;
 mod group;
 mod integrity;
-mod leader_contact;
-mod lease;
-mod load_progress;
+mod leadership;
 mod log;
-mod log_size;
 mod machine;
-mod machine_adapter;
 mod network;
 mod options;
-mod outcome;
-mod raft_state;
 mod resume;
-mod round_trip;
 mod runtime;
 mod service;
-mod snapshot_status;
-mod snapshot_store;
-mod snapshot_stream;
+mod snapshot;
 mod timeline;
 mod types;
-mod watch;
-mod watchdog;
 
 pub use archiver::{ArchiveOptions, ArchiveStatus};
-pub use clock::{CLOCK_SKEW_MAX_MS, ClockSkew, NodeClock};
-pub use disk_health::DiskHealth;
-pub use error::{GroupError, NotLeader};
-pub use fault::{APPLY_PANICKED, WRITE_VOTE};
+pub use disk::fault::{APPLY_PANICKED, WRITE_VOTE};
+pub use disk::health::DiskHealth;
 pub use group::{
     Activity, DesiredMembership, ExportWriter, GroupEnv, GroupHandle, GroupStatus, MembershipStep,
     has_log_or_snapshot,
 };
 pub use integrity::IntegrityEvent;
-pub use load_progress::LoadProgress;
+pub use leadership::clock::{CLOCK_SKEW_MAX_MS, ClockSkew, NodeClock};
+pub use leadership::watchdog::StallWatchdog;
+pub use log::size::CompactionLimits;
 pub use log::was_in_memory;
-pub use log_size::CompactionLimits;
 pub use machine::{SnapshotProgress, StateMachine};
 pub use options::{GroupOptions, LogKind};
-pub use outcome::{Outcome, OutcomeCallback};
 pub use quoris_storage::Stamp;
-pub use raft_state::{RaftState, Role};
 pub use runtime::RngScope;
 pub use service::Registry;
-pub use snapshot_status::SnapshotStatus;
-pub use snapshot_store::{BufferLoader, SnapshotLoader, SnapshotVerifier};
+pub use snapshot::load_progress::LoadProgress;
+pub use snapshot::status::SnapshotStatus;
+pub use snapshot::store::{BufferLoader, SnapshotLoader, SnapshotVerifier};
 pub use timeline::{EntryTimeline, Stage};
+pub use types::error::{GroupError, NotLeader};
+pub use types::outcome::{Outcome, OutcomeCallback};
+pub use types::raft_state::{RaftState, Role};
 pub use types::{Committed, ENTRY_BYTES_MAX, Proposal};
-pub use watchdog::StallWatchdog;
 
 /// The openraft targets that log every failed heartbeat or vote request, up to 200 times per
 /// second. Quoris logs the loss of a peer once, as an event.

@@ -9,7 +9,7 @@ use quoris_storage::{GroupWatermark, LogOptions};
 use quoris_types::{GroupId, RaftId};
 
 use crate::archiver::ArchiveOptions;
-use crate::log_size::CompactionLimits;
+use crate::log::size::CompactionLimits;
 
 /// Configuration of a group on this node.
 #[derive(Clone, Debug)]

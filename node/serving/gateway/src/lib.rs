@@ -72,7 +72,7 @@ pub use self::clients::Clients;
 pub use self::clients::parking::{ParkedClients, Pause};
 pub use self::clients::tasks::Tasks;
 pub use self::connection::{ListenError, Listener, Listeners, UnixSocket};
-pub use self::dispatch::transactions;
+pub use self::dispatch::multi;
 pub use self::gateway::{Gateway, GatewayConfig, GatewayParts, ReplicaParts};
 pub use self::hooks::{NodeCommands, Outcome, RedisReplicas};
 pub use self::net::remote;

@@ -27,15 +27,16 @@
 mod command;
 pub mod error;
 mod frontend;
+mod multi;
 mod request;
 mod service;
-mod transaction;
 
 pub use self::command::{CommandInfo, Keys, ReadOnlyVariant};
 pub use self::frontend::{
     BatchTimes, BatchTrace, Call, Client, ClientEvent, ClientId, Frontend, Outcome, Rejection,
     ReplySink, ServiceOptions, ShardEvent, UnblockReason,
 };
+pub use self::multi::{Condition, Predicate, Transaction};
 pub use self::request::{ForwardedRequest, ItemKind, Request, is_null_reply, parse_spans};
 pub use self::service::{
     Admission, BlockedRequest, Blocking, BlockingStats, FiberResult, KeyCheck, LeaderState,
@@ -43,4 +44,3 @@ pub use self::service::{
     ServiceState, Sessions, ShardService, StopScriptError, Transactions, Unresolved, WatchStatus,
     Watches, Writes,
 };
-pub use self::transaction::{Condition, Predicate, Transaction};

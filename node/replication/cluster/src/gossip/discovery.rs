@@ -6,8 +6,8 @@
 //! topology change. Candidates are tested over separate connections, and one is used only after the
 //! right node has answered there.
 //!
-//! Discovery only affects the local [address book](crate::addresses). The address in the topology
-//! is maintained by the node itself ([`crate::own_address`]).
+//! Discovery only affects the local [address book](crate::peers::addresses). The address in the topology
+//! is maintained by the node itself ([`crate::peers::own_address`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

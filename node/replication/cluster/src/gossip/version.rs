@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Gossip;
 
-/// The [`Versions`](crate::versions::Versions) of a node.
+/// The [`Versions`](crate::local::versions::Versions) of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VersionReport {
     pub active: u32,

@@ -10,7 +10,7 @@ use quoris_types::ReplyCode;
 use quoris_types::version::FIRST;
 
 use super::Membership;
-use crate::bootstrap_config::{self, BootstrapConfigError};
+use crate::local::bootstrap_config::{self, BootstrapConfigError};
 
 /// Whether a valid plan still has to be accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,8 +19,8 @@ use quoris_types::RaftId;
 use tokio::time::Instant;
 
 use super::Membership;
-use crate::addresses::display_address;
-use crate::view::RoutingChange;
+use crate::peers::addresses::display_address;
+use crate::topology::view::RoutingChange;
 
 /// Metadata key of the fence, as JSON.
 const FENCE_KEY: &[u8] = b"cluster/fence";

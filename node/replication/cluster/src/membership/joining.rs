@@ -11,7 +11,7 @@
 //!   the client port, which needs the same permissions as `SHUTDOWN`.
 //!
 //! Writes accepted before a claim are preserved when the node joins; see
-//! [`crate::bootstrap_config`].
+//! [`crate::local::bootstrap_config`].
 
 use quoris_env::event_log::Event;
 use quoris_storage::MetaError;
@@ -19,8 +19,8 @@ use quoris_topology::ClusterId;
 use quoris_types::with_code;
 
 use super::Membership;
-use crate::bootstrap_config;
-use crate::view::RoutingChange;
+use crate::local::bootstrap_config;
+use crate::topology::view::RoutingChange;
 
 const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
 const FENCED: &str = with_code!(

@@ -16,9 +16,9 @@ use quoris_env::{Env, StopHandle, Transport};
 use quoris_storage::{Disk, Meta};
 use quoris_topology::{ClusterId, Plan, PlanKey};
 
-use crate::bootstrap_config;
-use crate::groups::Groups;
-use crate::view::ClusterView;
+use crate::local::bootstrap_config;
+use crate::topology::groups::Groups;
+use crate::topology::view::ClusterView;
 
 mod accept_plan;
 mod fence;

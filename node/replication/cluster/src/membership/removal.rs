@@ -17,8 +17,8 @@ use quoris_types::RaftId;
 use serde::{Deserialize, Serialize};
 
 use super::Membership;
-use crate::bootstrap_config::{self, BootstrapConfigError};
-use crate::view::RoutingChange;
+use crate::local::bootstrap_config::{self, BootstrapConfigError};
+use crate::topology::view::RoutingChange;
 
 /// Tells a removed node about its removal, in the reply to its ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use quoris_storage::{Disk, SnapshotMeta, SnapshotWriter, Snapshots};
 use quoris_types::{LogIndex, Term};
 
-use crate::codec;
 use crate::options::{GroupOptions, LogKind};
+use crate::types::codec;
 use crate::types::{LogId, Membership, StoredMembership};
 
 /// Whether one of the directories holds a complete file.

@@ -17,12 +17,12 @@ use tokio::sync::{mpsc, watch};
 
 use crate::archiver::{ArchiveHandle, Archiver};
 use crate::group::GroupEnv;
+use crate::log::size::{CompactionLimits, CompactionTask};
 use crate::log::{LogStore, MemoryLog, SegmentStore};
-use crate::log_size::{CompactionLimits, CompactionTask};
-use crate::machine_adapter::Raft;
+use crate::machine::adapter::Raft;
 use crate::network::ReplicationCutoff;
 use crate::options::{GroupOptions, LogKind};
-use crate::snapshot_stream::SnapshotSource;
+use crate::snapshot::stream::SnapshotSource;
 use crate::types::TypeConfig;
 
 type Metrics = openraft::RaftMetrics<TypeConfig>;

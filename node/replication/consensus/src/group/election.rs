@@ -2,7 +2,7 @@
 //!
 //! With every acknowledgment, a follower *promises* not to vote for some time, which grants the
 //! leader its lease. A restarted node neither votes nor campaigns until any such promise has
-//! expired; see [`crate::election_gate`].
+//! expired; see [`crate::leadership::election_gate`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use std::time::Duration;
 use quoris_types::RaftId;
 use tokio::sync::watch;
 
-use crate::election_gate::ElectionGate;
+use crate::leadership::election_gate::ElectionGate;
 use crate::log::VoteStore;
-use crate::machine_adapter::Raft;
-use crate::raft_state::{RaftState, Role};
+use crate::machine::adapter::Raft;
 use crate::types::Vote;
+use crate::types::raft_state::{RaftState, Role};
 
 /// Whether a node with this stored `vote` may have granted a lease to another node. A node without
 /// a vote has never acknowledged a leader. A sole voter has no other leader, unless its last vote

@@ -6,11 +6,11 @@ use quoris_bus::Peers;
 use quoris_env::{Offload, ReplicationLimits, SyncerFactory};
 use quoris_storage::{Disk, Meta};
 
-use crate::clock::NodeClock;
-use crate::disk_health::DiskHealth;
+use crate::disk::health::DiskHealth;
+use crate::leadership::clock::NodeClock;
+use crate::leadership::watchdog::StallWatchdog;
 use crate::runtime::RngScope;
 use crate::service::Registry;
-use crate::watchdog::StallWatchdog;
 
 /// The resources that all groups of a node share. Cheap to clone.
 #[derive(Clone)]

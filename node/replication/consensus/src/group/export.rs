@@ -10,9 +10,9 @@ use quoris_storage::{Disk, SnapshotError, SnapshotFile, Snapshots};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::{GroupHandle, stopped_error};
-use crate::error::GroupError;
-use crate::snapshot_store::{SnapshotData, SnapshotSink, SnapshotStore};
-use crate::snapshot_stream::Isolation;
+use crate::snapshot::store::{SnapshotData, SnapshotSink, SnapshotStore};
+use crate::snapshot::stream::Isolation;
+use crate::types::error::GroupError;
 use crate::types::{LogId, SnapshotMeta};
 
 /// The directory of the temporary files.

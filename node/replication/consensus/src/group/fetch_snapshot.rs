@@ -13,7 +13,7 @@ use quoris_types::{LogIndex, RaftId};
 use tonic::Status;
 
 use super::GroupHandle;
-use crate::catch_up::CatchUp;
+use crate::machine::catch_up::CatchUp;
 
 impl GroupHandle {
     /// Fetches a snapshot that covers at least `min_index` from `peer` and stores it. It

@@ -15,7 +15,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use quoris_types::{LogPosition, RaftId, Term};
 
 use super::{GroupHandle, stopped_error};
-use crate::error::GroupError;
+use crate::types::error::GroupError;
 use crate::types::{Entry, LogId, Membership, NO_LEADER, Vote, to_log_id, to_position};
 
 impl GroupHandle {

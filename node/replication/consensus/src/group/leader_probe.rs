@@ -24,10 +24,10 @@ use quoris_types::{GroupId, RaftId, Term};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::election_gate::ElectionGate;
-use crate::leader_contact::LeaderContact;
-use crate::machine_adapter::Raft;
-use crate::raft_state::{RaftState, Role};
+use crate::leadership::election_gate::ElectionGate;
+use crate::leadership::leader_contact::LeaderContact;
+use crate::machine::adapter::Raft;
+use crate::types::raft_state::{RaftState, Role};
 
 /// Length of one follower's time slot. An election takes a few milliseconds.
 const CAMPAIGN_SLOT: Duration = Duration::from_millis(40);

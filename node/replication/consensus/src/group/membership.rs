@@ -35,8 +35,8 @@ use quoris_types::{LogIndex, RaftId};
 use tokio::time::Instant;
 
 use super::GroupHandle;
-use crate::error::GroupError;
-use crate::raft_state::RaftState;
+use crate::types::error::GroupError;
+use crate::types::raft_state::RaftState;
 
 /// A member with at most this replication lag counts as caught up.
 const LAG_BYTES_MAX: u64 = 8 << 20;

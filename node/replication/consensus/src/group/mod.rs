@@ -36,23 +36,23 @@ pub use self::membership::{DesiredMembership, MembershipStep};
 pub use self::status::GroupStatus;
 pub use self::transfer::Activity;
 use crate::archiver::{ArchiveHandle, ArchiveStatus};
-use crate::catch_up::CatchUp;
-use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
-use crate::disk_health::DiskHealth;
-use crate::election_gate::ElectionGate;
-use crate::error::{GroupError, NotLeader};
-use crate::followers::Followers;
+use crate::disk::health::DiskHealth;
 use crate::integrity::{Integrity, IntegrityEvent};
-use crate::leader_contact::LeaderContact;
-use crate::lease::Lease;
+use crate::leadership::clock::{ClockSkew, FollowerClocks, NodeClock};
+use crate::leadership::election_gate::ElectionGate;
+use crate::leadership::leader_contact::LeaderContact;
+use crate::leadership::lease::Lease;
 use crate::log::LogStore;
-use crate::machine_adapter::Raft;
-use crate::raft_state::RaftState;
+use crate::machine::adapter::Raft;
+use crate::machine::catch_up::CatchUp;
+use crate::network::followers::Followers;
 use crate::resume::Resumer;
 use crate::runtime::RngScope;
 use crate::service::{Registration, SnapshotReceiver};
-use crate::snapshot_status::{SnapshotStatus, SnapshotTracker};
+use crate::snapshot::status::{SnapshotStatus, SnapshotTracker};
 use crate::timeline::EntryTimeline;
+use crate::types::error::{GroupError, NotLeader};
+use crate::types::raft_state::RaftState;
 use crate::types::{Proposal, TypeConfig, to_log_id};
 
 /// Handle to a running group. Cheap to clone.
@@ -72,7 +72,7 @@ struct Inner {
     follower_clocks: FollowerClocks,
     followers: Followers,
     scope: RngScope,
-    stall_heartbeats: crate::watchdog::StallHeartbeats,
+    stall_heartbeats: crate::leadership::watchdog::StallHeartbeats,
     election_gate: ElectionGate,
     integrity: Arc<Integrity>,
     proposals: mpsc::UnboundedSender<proposer::QueuedProposal>,

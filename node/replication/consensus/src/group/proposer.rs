@@ -15,11 +15,11 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::transfer::LeaderTransfer;
-use crate::disk_health::DiskHealth;
-use crate::lease::Lease;
+use crate::disk::health::DiskHealth;
+use crate::leadership::lease::Lease;
 use crate::log::LogStore;
-use crate::machine_adapter::Raft;
-use crate::outcome::{CommittedTags, Outcome, OutcomeCallback, ProposalResponder};
+use crate::machine::adapter::Raft;
+use crate::types::outcome::{CommittedTags, Outcome, OutcomeCallback, ProposalResponder};
 use crate::types::{Batch, CommittedLeaderId, Proposal, TypeConfig};
 
 /// Processing a batch of this size can block a node thread for longer than the lease: the leader's

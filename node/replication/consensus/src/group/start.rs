@@ -22,34 +22,34 @@ use super::proposer::Proposer;
 use super::timers::Timers;
 use super::transfer::LeaderTransfer;
 use super::{GroupHandle, Inner, election, status};
-use crate::apply_backlog::ApplyBacklog;
-use crate::cache_retention::LogCacheRetention;
-use crate::catch_up::CatchUp;
-use crate::clock::FollowerClocks;
-use crate::election_gate::ElectionGate;
-use crate::error::GroupError;
-use crate::fault::GroupFault;
-use crate::followers::Followers;
+use crate::disk::fault::GroupFault;
 use crate::group::GroupEnv;
 use crate::integrity::{self, Integrity, LeaderViewSource, check_at_startup};
-use crate::leader_contact::LeaderContact;
-use crate::lease::Lease;
+use crate::leadership::clock::FollowerClocks;
+use crate::leadership::election_gate::ElectionGate;
+use crate::leadership::leader_contact::LeaderContact;
+use crate::leadership::lease::Lease;
+use crate::leadership::watchdog::StallHeartbeats;
+use crate::log::cache_retention::LogCacheRetention;
+use crate::log::size::LogSizeTracker;
 use crate::log::{
     AsyncMeta, LogStore, MembershipStore, MemoryLog, MetaLogStore, SegmentStore, VoteStore,
 };
-use crate::log_size::LogSizeTracker;
 use crate::machine::StateMachine;
-use crate::machine_adapter::{MachineAdapter, Raft, SnapshotPacing};
+use crate::machine::adapter::{MachineAdapter, Raft, SnapshotPacing};
+use crate::machine::apply_backlog::ApplyBacklog;
+use crate::machine::catch_up::CatchUp;
+use crate::network::followers::Followers;
 use crate::network::{AckRecorder, NetworkFactory, ReplicationCutoff};
 use crate::options::{GroupOptions, LogKind};
-use crate::outcome::{CommittedTags, OutcomeCallback};
-use crate::raft_state::RaftState;
 use crate::resume::{ResumeState, Resumer};
 use crate::service::{Member, SnapshotReceiver};
-use crate::snapshot_store::SnapshotStore;
-use crate::snapshot_stream::{SnapshotRequest, SnapshotSource};
+use crate::snapshot::store::SnapshotStore;
+use crate::snapshot::stream::{SnapshotRequest, SnapshotSource};
+use crate::types::error::GroupError;
+use crate::types::outcome::{CommittedTags, OutcomeCallback};
+use crate::types::raft_state::RaftState;
 use crate::types::{TypeConfig, supersedes};
-use crate::watchdog::StallHeartbeats;
 
 /// The storage components of a group, which are opened first.
 struct StorageParts {

@@ -8,13 +8,13 @@ use openraft::errors::Fatal;
 use quoris_types::{LogIndex, LogPosition, RaftId, Term};
 use tokio::sync::watch;
 
-use crate::fault::GroupFault;
-use crate::followers::Followers;
-use crate::lease::Lease;
-use crate::machine_adapter::Raft;
-use crate::raft_state::{RaftState, Role};
+use crate::disk::fault::GroupFault;
+use crate::leadership::lease::Lease;
+use crate::leadership::watchdog::StallHeartbeats;
+use crate::machine::adapter::Raft;
+use crate::network::followers::Followers;
+use crate::types::raft_state::{RaftState, Role};
 use crate::types::to_position;
-use crate::watchdog::StallHeartbeats;
 
 /// A group's Raft state and log positions. The default describes a group that has not started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -14,11 +14,11 @@ use quoris_types::RaftId;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::leader_contact::LeaderContact;
-use crate::lease::Lease;
-use crate::machine_adapter::Raft;
-use crate::raft_state::{RaftState, Role};
-use crate::watchdog::StallHeartbeats;
+use crate::leadership::leader_contact::LeaderContact;
+use crate::leadership::lease::Lease;
+use crate::leadership::watchdog::StallHeartbeats;
+use crate::machine::adapter::Raft;
+use crate::types::raft_state::{RaftState, Role};
 
 pub(super) struct Timers {
     pub(super) me: RaftId,

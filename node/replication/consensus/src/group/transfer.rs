@@ -13,7 +13,7 @@
 //! without effect and writes resume on this node.
 //!
 //! A running script extends step 2, because it blocks the clients anyway. A leader whose
-//! [disk is hung](crate::disk_health) skips step 1 and never cancels. It sends no heartbeats from
+//! [disk is hung](crate::disk::health) skips step 1 and never cancels. It sends no heartbeats from
 //! step 3 on, so a regular election follows if the target does not take over.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,10 +26,10 @@ use quoris_types::{LogIndex, RaftId, Term};
 use tokio::time::{Instant, sleep};
 
 use super::{GroupHandle, stopped_error};
-use crate::apply_backlog::APPLY_DELAY_MAX;
-use crate::error::GroupError;
 use crate::log::LogStore;
-use crate::raft_state::{RaftState, Role};
+use crate::machine::apply_backlog::APPLY_DELAY_MAX;
+use crate::types::error::GroupError;
+use crate::types::raft_state::{RaftState, Role};
 use crate::types::{LogId, Vote};
 
 /// Time for the target to catch up, in election timeouts. Clients are not blocked meanwhile.

@@ -19,7 +19,7 @@ use quoris_types::{LogIndex, LogPosition, Term};
 
 use super::{Integrity, IntegrityEvent};
 use crate::log::{LogStore, SegmentStore};
-use crate::snapshot_store::SnapshotData;
+use crate::snapshot::store::SnapshotData;
 
 const UNCONFIRMED_PREFIX: &str = "unconfirmed-";
 /// An ordinary leader crash can leave such a copy, so their number is limited.

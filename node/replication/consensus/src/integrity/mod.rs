@@ -37,14 +37,14 @@ use quoris_types::{GroupId, LogIndex, LogPosition, RaftId, Term};
 use tokio::sync::{Notify, watch};
 
 pub(crate) use self::startup::{StartupCheck, check_at_startup};
-use crate::codec;
-use crate::election_gate::ElectionGate;
-use crate::fault::GroupFault;
+use crate::disk::fault::GroupFault;
+use crate::leadership::election_gate::ElectionGate;
 use crate::log::LogStore;
-use crate::machine_adapter::Raft;
-use crate::raft_state::{RaftState, Role};
+use crate::machine::adapter::Raft;
 use crate::resume::ResumeState;
-use crate::snapshot_store::SnapshotStore;
+use crate::snapshot::store::SnapshotStore;
+use crate::types::codec;
+use crate::types::raft_state::{RaftState, Role};
 use crate::types::{LogId, TypeConfig, Vote, to_position};
 
 /// How often a changed watermark is synced. Bounds the watermark's lag after a power failure.
@@ -367,7 +367,7 @@ impl Integrity {
 pub(crate) struct LeaderViewSource {
     store: LogStore,
     pub(crate) resume_state: ResumeState,
-    metrics: Arc<OnceLock<crate::watch::Receiver<RaftMetrics<TypeConfig>>>>,
+    metrics: Arc<OnceLock<crate::runtime::watch::Receiver<RaftMetrics<TypeConfig>>>>,
 }
 
 impl LeaderViewSource {

@@ -9,9 +9,9 @@ use quoris_storage::{GroupWatermark, Meta, WatermarkContents};
 use quoris_types::{LogPosition, Term};
 
 use super::{log_state_loss, sequence_key, sync_watermark};
-use crate::error::GroupError;
 use crate::log::{LogStore, VoteStore, newer_vote};
 use crate::options::GroupOptions;
+use crate::types::error::GroupError;
 use crate::types::{LogId, Vote, to_position};
 
 /// The outcome of [`check_at_startup`].

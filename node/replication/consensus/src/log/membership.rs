@@ -11,9 +11,9 @@ use quoris_storage::Meta;
 use quoris_types::GroupId;
 
 use super::AsyncMeta;
-use crate::codec;
-use crate::fault::GroupFault;
+use crate::disk::fault::GroupFault;
 use crate::types::StoredMembership;
+use crate::types::codec;
 
 /// Cheap to clone.
 #[derive(Clone)]

@@ -18,8 +18,8 @@ use quoris_proto::raft as wire;
 use quoris_types::{GroupId, LogIndex};
 
 use super::{AsyncMeta, LogBounds, VoteStore, clamp_range};
-use crate::codec::{self, MalformedMessage};
-use crate::fault::GroupFault;
+use crate::disk::fault::GroupFault;
+use crate::types::codec::{self, MalformedMessage};
 use crate::types::{Entry, LogId, TypeConfig, Vote, to_position};
 
 /// A log store backed by the metadata store. Cheap to clone.

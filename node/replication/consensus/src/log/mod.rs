@@ -2,10 +2,12 @@
 //! the metadata store. With `persistence none`, a shard's log is in memory. All votes are in the
 //! metadata store.
 
+pub(crate) mod cache_retention;
 mod membership;
 mod memory;
 mod meta;
 mod segments;
+pub(crate) mod size;
 #[cfg(test)]
 mod tests;
 mod vote;
@@ -25,7 +27,7 @@ pub(crate) use self::memory::MemoryLog;
 pub(crate) use self::meta::MetaLogStore;
 pub(crate) use self::segments::SegmentStore;
 pub(crate) use self::vote::{VoteStore, newer_vote};
-use crate::disk_health::DiskHealth;
+use crate::disk::health::DiskHealth;
 use crate::timeline::EntryTimeline;
 
 /// Bytes read at a time for a follower or for the state machine. At least one entry is read, however

@@ -17,10 +17,10 @@ use quoris_types::{LogIndex, LogPosition, Term};
 use tokio::sync::oneshot;
 
 use super::{LogBounds, READ_BATCH_BYTES, VoteStore, clamp_range};
-use crate::cache_retention::LogCacheRetention;
-use crate::codec;
-use crate::fault::GroupFault;
+use crate::disk::fault::GroupFault;
+use crate::log::cache_retention::LogCacheRetention;
 use crate::timeline::{EntryTimeline, Stage};
+use crate::types::codec;
 use crate::types::{Entry, LogId, TypeConfig, Vote, to_log_id};
 
 /// Bytes of applied entries that stay cached on a node without followers.

@@ -18,14 +18,14 @@ use tokio::sync::mpsc;
 
 use super::{AsyncMeta, MetaLogStore, SegmentStore, VoteStore, clamp_range};
 use crate::Stamp;
-use crate::cache_retention::LogCacheRetention;
-use crate::fault::GroupFault;
-use crate::lease::Lease;
-use crate::log_size::{CompactionLimits, LogSizeTracker};
+use crate::disk::fault::GroupFault;
+use crate::leadership::lease::Lease;
+use crate::log::cache_retention::LogCacheRetention;
+use crate::log::size::{CompactionLimits, LogSizeTracker};
+use crate::machine::adapter::{MachineAdapter, SnapshotPacing};
 use crate::machine::{SnapshotProgress, StateMachine};
-use crate::machine_adapter::{MachineAdapter, SnapshotPacing};
-use crate::outcome::CommittedTags;
-use crate::snapshot_store::{BufferLoader, SnapshotLoader, SnapshotStore};
+use crate::snapshot::store::{BufferLoader, SnapshotLoader, SnapshotStore};
+use crate::types::outcome::CommittedTags;
 use crate::types::{Batch, Committed, Entry, LogId, TypeConfig, Vote};
 
 const ME: RaftId = 1;
@@ -301,6 +301,6 @@ async fn stored_log_with_a_gap_is_an_error() {
 
 #[test]
 fn snapshot_transfer_that_resumes_beyond_the_end_reads_nothing() {
-    let snapshot = crate::snapshot_store::SnapshotData::Bytes("state".into());
+    let snapshot = crate::snapshot::store::SnapshotData::Bytes("state".into());
     assert!(snapshot.read_chunk(u64::MAX).unwrap().is_empty());
 }

@@ -10,10 +10,10 @@ use quoris_storage::{GroupWatermark, SavedVote};
 use quoris_types::{GroupId, Term};
 
 use super::AsyncMeta;
-use crate::codec;
-use crate::fault::{GroupFault, WRITE_VOTE};
-use crate::lease::Lease;
+use crate::disk::fault::{GroupFault, WRITE_VOTE};
+use crate::leadership::lease::Lease;
 use crate::types::Vote;
+use crate::types::codec;
 
 /// Stores a group's vote and its *promise*: the longest lease that this node may have granted.
 #[derive(Clone)]

@@ -26,12 +26,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::chunking;
-use crate::clock::{ClockSample, FollowerClocks, NodeClock};
-use crate::codec::{self, MalformedMessage};
-use crate::followers::Followers;
-use crate::lease::{Grant, Lease};
-use crate::round_trip::RoundTrip;
+use crate::leadership::clock::{ClockSample, FollowerClocks, NodeClock};
+use crate::leadership::lease::{Grant, Lease};
+use crate::network::followers::Followers;
+use crate::network::round_trip::RoundTrip;
 use crate::types::TypeConfig;
+use crate::types::codec::{self, MalformedMessage};
 
 /// Maximum number of requests in flight.
 const WINDOW_REQUESTS: usize = 64;

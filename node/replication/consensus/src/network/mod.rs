@@ -3,7 +3,9 @@
 mod append_stream;
 pub(crate) mod chunking;
 mod cutoff;
+pub(crate) mod followers;
 mod pacer;
+pub(crate) mod round_trip;
 pub(crate) mod snapshot;
 
 use std::future::{Future, poll_fn};
@@ -32,12 +34,12 @@ pub(crate) use self::append_stream::AckRecorder;
 use self::append_stream::AppendStream;
 pub(crate) use self::cutoff::ReplicationCutoff;
 use self::pacer::Pacer;
-use crate::codec;
 use crate::integrity::LeaderViewSource;
 use crate::log::LogBounds;
-use crate::snapshot_store::SnapshotData;
-use crate::snapshot_stream::Isolation;
+use crate::snapshot::store::SnapshotData;
+use crate::snapshot::stream::Isolation;
 use crate::timeline::{EntryTimeline, Stage};
+use crate::types::codec;
 use crate::types::{TypeConfig, Vote};
 
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;

@@ -10,10 +10,10 @@ use quoris_proto::raft::snapshot_chunk::Part;
 
 use super::Snapshot;
 use super::chunking::split_chunks;
-use crate::codec;
-use crate::snapshot_store::SnapshotData;
-use crate::snapshot_stream::OutgoingSnapshot;
+use crate::snapshot::store::SnapshotData;
+use crate::snapshot::stream::OutgoingSnapshot;
 use crate::types::Vote;
+use crate::types::codec;
 
 /// Builds the header of a transfer. `vote` is the leader's vote, or `None` if the receiver is
 /// fetching the snapshot.

@@ -33,11 +33,11 @@ use tokio::time::{Instant, timeout};
 
 use self::decision::{Decision, ReplicaReport, Reports, decide, is_quorum, newest_membership};
 pub(crate) use self::state::ResumeState;
-use crate::codec;
 use crate::integrity::{Integrity, IntegrityEvent};
-use crate::leader_contact::LeaderContact;
+use crate::leadership::leader_contact::LeaderContact;
 use crate::log::MemoryLog;
-use crate::raft_state::{RaftState, Role};
+use crate::types::codec;
+use crate::types::raft_state::{RaftState, Role};
 use crate::types::{Entry, LogId, Membership, NO_LEADER, Vote};
 
 pub(crate) struct Resumer {

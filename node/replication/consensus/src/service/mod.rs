@@ -28,8 +28,8 @@ use tonic::{Request, Response, Status, Streaming};
 pub use self::registry::Registry;
 pub(crate) use self::registry::{Member, Registration};
 pub(crate) use self::snapshot_receiver::SnapshotReceiver;
-use crate::codec::{self, MalformedMessage};
 use crate::network::{Snapshot, chunking, snapshot};
+use crate::types::codec::{self, MalformedMessage};
 use crate::types::{LogId, TypeConfig, Vote, conflicts, to_position};
 
 /// Poll interval while waiting for a snapshot that a peer has requested.

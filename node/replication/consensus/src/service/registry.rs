@@ -11,15 +11,15 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::snapshot_receiver::SnapshotReceiver;
-use crate::apply_backlog::ApplyBacklog;
-use crate::cache_retention::LogCacheRetention;
-use crate::clock::NodeClock;
-use crate::disk_health::DiskHealth;
-use crate::election_gate::ElectionGate;
-use crate::fault::GroupFault;
+use crate::disk::fault::GroupFault;
+use crate::disk::health::DiskHealth;
 use crate::integrity::Integrity;
-use crate::leader_contact::LeaderContact;
-use crate::machine_adapter::Raft;
+use crate::leadership::clock::NodeClock;
+use crate::leadership::election_gate::ElectionGate;
+use crate::leadership::leader_contact::LeaderContact;
+use crate::log::cache_retention::LogCacheRetention;
+use crate::machine::adapter::Raft;
+use crate::machine::apply_backlog::ApplyBacklog;
 use crate::resume::Resumer;
 use crate::runtime::RngScope;
 

@@ -14,8 +14,8 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
-use crate::snapshot_store::{SnapshotData, SnapshotStore};
-use crate::snapshot_stream::{CHUNK_TIMEOUT, IncomingSnapshot};
+use crate::snapshot::store::{SnapshotData, SnapshotStore};
+use crate::snapshot::stream::{CHUNK_TIMEOUT, IncomingSnapshot};
 
 /// Size limit for a snapshot that is held in memory.
 const IN_MEMORY_BYTES_MAX: u64 = 64 << 20;

@@ -12,7 +12,7 @@ use quoris_config::{Change, Config, ConfiguredUser, Directive, SetError};
 use quoris_engine::acl::RuleFormat;
 use quoris_engine::spec::{Flags, Group, Spec, block, string};
 use quoris_engine::{Args, CommandError, Result, Settings};
-use quoris_gateway::transactions::SETTING_COMMAND;
+use quoris_gateway::multi::SETTING_COMMAND;
 use quoris_gateway::users::AclTable;
 use quoris_gateway::{Outcome, Ports, host_and_port, node_error};
 use quoris_resp::Writer;

@@ -25,6 +25,7 @@ mod memory;
 mod migrate;
 mod module;
 mod monitor;
+mod multi;
 mod persistence;
 mod psync;
 mod pubsub;
@@ -33,7 +34,6 @@ mod replication;
 pub(crate) mod script;
 mod server;
 mod slowlog;
-mod transaction;
 
 use crate::declare::NodeCommand;
 
@@ -64,5 +64,5 @@ pub static FAMILIES: &[&[NodeCommand]] = &[
     replication::COMMANDS,
     server::COMMANDS,
     slowlog::COMMANDS,
-    transaction::COMMANDS,
+    multi::COMMANDS,
 ];

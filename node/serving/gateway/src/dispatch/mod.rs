@@ -21,13 +21,12 @@ mod acl;
 mod admission;
 mod checks;
 mod forward;
-mod multi;
+pub mod multi;
 mod pipelining;
 mod remote;
 mod route;
 mod run;
 mod script;
-pub mod transactions;
 
 use std::rc::Rc;
 

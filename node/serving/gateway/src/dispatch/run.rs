@@ -19,8 +19,8 @@ use quoris_shard_api::{
 use tokio::time::Instant;
 
 use super::checks::{Access, Checked, Refusal, Subject};
-use super::multi::stays_read_only;
-use super::transactions::SETTING_COMMAND;
+use super::multi::SETTING_COMMAND;
+use super::multi::exec::stays_read_only;
 use crate::gateway::Gateway;
 use crate::gateway::chunk::ParsedCommand;
 use crate::hooks::Outcome;

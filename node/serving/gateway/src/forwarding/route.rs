@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::dispatch::PUBLISH_COMMAND;
-use crate::dispatch::transactions::condition_keys;
+use crate::dispatch::multi::condition_keys;
 use crate::gateway::Gateway;
 use crate::registry::node_error;
 use crate::registry::{CommandEntry, MultiRole, Scope};

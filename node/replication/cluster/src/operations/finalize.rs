@@ -1,0 +1,155 @@
+//! Finalizes an upgrade: raises the cluster version to the newest that the nodes support.
+//!
+//! Any node can coordinate. Each phase completes on all nodes before the next begins:
+//!
+//! 1. **Check** that all nodes support the same version. This changes nothing.
+//! 2. **Prepare.** Each node raises the version of its data directory, which ends its downgrades.
+//! 3. **Commit** the version to the topology, which rejects it if a node has joined since the check.
+//! 4. **Verify** that each node has activated the version.
+//!
+//! **Invariant: a version is active on a node only if no member can start a release that lacks it.**
+//! A node that is downgraded after the check fails to prepare. The coordinator keeps no state, so
+//! a second run completes an interrupted one.
+//!
+//! Source: the RFC "Version Migration" of `CockroachDB`; see ADR 74.
+
+use futures::future::join_all;
+use quoris_topology::{Change, Node, NodeId, Topology};
+use quoris_types::ReplyCode;
+use quoris_types::version::FIRST;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::Cluster;
+use crate::gossip::VersionReport;
+use crate::topology::proposals::CommitError;
+
+/// Why an upgrade was not finalized.
+#[derive(Debug, thiserror::Error)]
+pub enum FinalizeError {
+    #[error("{0}; nothing was changed")]
+    Refused(FinalizeObstacle),
+    /// Some nodes may refuse a downgrade already.
+    #[error("{0}; run the command again to finish the upgrade {code}", code = ReplyCode::ChangeInDoubt)]
+    Unfinished(FinalizeObstacle),
+}
+
+/// Why one phase has failed. Nodes are named by their client addresses.
+#[derive(Debug, thiserror::Error)]
+pub enum FinalizeObstacle {
+    #[error("{0} is unreachable, and must be started or removed")]
+    Unreachable(String),
+    #[error("{node} supports only cluster version {supported}, and must be upgraded to {target}")]
+    OldRelease { node: String, supported: u32, target: u32 },
+    #[error("a removed node is still a member of a Raft group of {0}")]
+    RemovalPending(String),
+    #[error("{0} has not stored the new version; see its log")]
+    NotStored(String),
+    #[error("the topology group has no quorum")]
+    NoQuorum,
+    /// The reply of the topology group's leader.
+    #[error("{0}")]
+    Rejected(String),
+}
+
+/// An upgrade that has passed the check.
+pub struct Upgrade {
+    nodes: Vec<Node>,
+    /// The lowest version that is active on any node.
+    pub from: u32,
+    pub to: u32,
+}
+
+impl Cluster {
+    /// Runs the first phase.
+    ///
+    /// # Errors
+    /// [`FinalizeError::Refused`].
+    pub async fn check_upgrade(&self) -> Result<Upgrade, FinalizeError> {
+        self.check_nodes().await.map_err(FinalizeError::Refused)
+    }
+
+    /// Runs the remaining phases. They change nothing if the version is active on all nodes.
+    ///
+    /// # Errors
+    /// [`FinalizeError::Unfinished`].
+    pub async fn finalize(&self, upgrade: &Upgrade) -> Result<(), FinalizeError> {
+        self.raise_version(&upgrade.nodes, upgrade.to).await.map_err(FinalizeError::Unfinished)
+    }
+
+    async fn check_nodes(&self) -> Result<Upgrade, FinalizeObstacle> {
+        let deadline = Instant::now() + self.peers.timing().quorum_timeout();
+        let is_formed = |_: &Topology| self.view.is_formed();
+        let has_quorum = self.proposer.catch_up(deadline).await
+            && self.proposer.wait_for_topology(is_formed).await.is_ok();
+        let nodes: Vec<Node> = self.view.topology().nodes().cloned().collect();
+        // An unreachable node is the more useful explanation of a lost quorum.
+        let reports = self.poll_versions(&nodes, FIRST, |_| true).await?;
+        if !has_quorum {
+            return Err(FinalizeObstacle::NoQuorum);
+        }
+        let from = reports.iter().map(|report| report.active).min().unwrap_or(FIRST);
+        let to = reports.iter().map(|report| report.supported).max().unwrap_or(FIRST);
+        for (node, report) in nodes.iter().zip(&reports) {
+            check_report(node, *report, to)?;
+        }
+        Ok(Upgrade { nodes, from, to })
+    }
+
+    async fn raise_version(&self, nodes: &[Node], version: u32) -> Result<(), FinalizeObstacle> {
+        self.poll_versions(nodes, version, |report| report.directory >= version).await?;
+        if self.versions.active() < version {
+            let prepared: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+            let change = Change::RaiseVersion { version, prepared };
+            self.proposer.commit_change(&change).await.map_err(|error| match error {
+                CommitError::Refused(reply) => FinalizeObstacle::Rejected(reply),
+                CommitError::Unavailable => FinalizeObstacle::NoQuorum,
+            })?;
+        }
+        self.poll_versions(nodes, version, |report| report.active >= version).await.map(drop)
+    }
+
+    /// Asks each node to prepare `version` until its report satisfies `is_done`, up to the quorum
+    /// timeout.
+    async fn poll_versions(
+        &self,
+        nodes: &[Node],
+        version: u32,
+        is_done: impl Fn(VersionReport) -> bool,
+    ) -> Result<Vec<VersionReport>, FinalizeObstacle> {
+        let deadline = Instant::now() + self.peers.timing().quorum_timeout();
+        let is_done = &is_done;
+        let polls = nodes.iter().map(|node| async move {
+            let mut backoff = self.peers.retry_backoff();
+            loop {
+                let obstacle = match self.gossip.prepare_version(node.id, version).await {
+                    None => FinalizeObstacle::Unreachable(name_of(node)),
+                    Some(report) => match check_report(node, report, version) {
+                        Ok(()) if is_done(report) => return Ok(report),
+                        Ok(()) => FinalizeObstacle::NotStored(name_of(node)),
+                        Err(obstacle) => obstacle,
+                    },
+                };
+                if Instant::now() >= deadline {
+                    return Err(obstacle);
+                }
+                sleep(backoff.next_delay()).await;
+            }
+        });
+        join_all(polls).await.into_iter().collect()
+    }
+}
+
+fn check_report(node: &Node, report: VersionReport, target: u32) -> Result<(), FinalizeObstacle> {
+    let supported = report.supported;
+    if supported < target {
+        return Err(FinalizeObstacle::OldRelease { node: name_of(node), supported, target });
+    }
+    if report.has_unlisted_members {
+        return Err(FinalizeObstacle::RemovalPending(name_of(node)));
+    }
+    Ok(())
+}
+
+fn name_of(node: &Node) -> String {
+    format!("{}:{}", node.host, node.client_port(false))
+}

@@ -1,0 +1,4 @@
+//! Detection and handling of disks that fail or hang.
+
+pub(crate) mod fault;
+pub(crate) mod health;

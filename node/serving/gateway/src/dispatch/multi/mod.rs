@@ -1,0 +1,28 @@
+//! Transactions: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
+//!
+//! After `MULTI`, a session queues its commands in a [`Transaction`](quoris_shard_api::Transaction). Each is checked on arrival as
+//! if it were about to run: existence, arity, permissions, and keys in one slot of this shard. A
+//! rejected command gets its error immediately and makes `EXEC` fail.
+//!
+//! `EXEC` adds all commands to the open batch (the commands that become the next log entry)
+//! together, so they are contiguous in one entry. Reads and node commands, which the gateway
+//! handles itself, run in order while the entry is applied, but are not logged. A transaction
+//! without writes needs no entry and runs immediately, like a read.
+//!
+//! ```text
+//! payload   … | MULTI | SET a 1 | INCR b | EXEC | …
+//! items     … | EXEC (3 follow) | SET a 1 | GET a | INCR b | …
+//! ```
+//!
+//! The shard holds the watched keys, and checks them and the conditions of `EXEC`: see
+//! [`Watches`](quoris_shard_api::Watches).
+
+mod conditions;
+pub(super) mod exec;
+mod node_command;
+mod settings;
+
+pub(crate) use self::conditions::parse_conditions;
+pub use self::conditions::{CONDITIONS, condition_keys};
+pub use self::settings::SETTING_COMMAND;
+pub(crate) use self::settings::as_replicated_write;
