@@ -12,7 +12,7 @@ use crate::peers::addresses::event_node;
 
 /// Records when this node loses or recovers its state in a Raft group, for as long as the node
 /// runs.
-pub(super) async fn record_integrity_events(event_log: Rc<dyn EventLog>, group: GroupHandle) {
+pub(crate) async fn record_integrity_events(event_log: Rc<dyn EventLog>, group: GroupHandle) {
     let (mut events, mut recorded_count) = (group.integrity_events(), 0);
     loop {
         let new_events = events.borrow_and_update()[recorded_count..].to_vec();
@@ -46,7 +46,7 @@ pub(super) async fn record_integrity_events(event_log: Rc<dyn EventLog>, group: 
 ///
 /// Changes that were made while the node was down have been recorded by the other nodes. A skipped
 /// command is an exception, because that command can have restarted all of them.
-pub(super) fn record_topology_changes(
+pub(crate) fn record_topology_changes(
     event_log: &dyn EventLog,
     (before, after): (&Topology, &Topology),
     is_first: bool,

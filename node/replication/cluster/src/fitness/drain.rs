@@ -39,7 +39,7 @@ impl Drain {
     }
 
     /// Records the drain flag from a peer's ping.
-    pub(super) fn set_peer_drained(&self, node: NodeId, is_drained: bool) {
+    pub(crate) fn set_peer_drained(&self, node: NodeId, is_drained: bool) {
         let mut drained_peers = self.drained_peers.borrow_mut();
         if is_drained {
             drained_peers.insert(node);

@@ -47,7 +47,7 @@ pub struct LocalAddress {
 /// A part of an address that a network may translate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum AddressPart {
+pub(crate) enum AddressPart {
     Host,
     Port,
     BusPort,
@@ -68,7 +68,7 @@ impl LocalAddress {
     }
 
     /// The parts that differ from `baseline`.
-    pub(super) fn changes_since(&self, baseline: &Address) -> BTreeSet<AddressPart> {
+    pub(crate) fn changes_since(&self, baseline: &Address) -> BTreeSet<AddressPart> {
         let current = self.to_address();
         let parts = [
             (AddressPart::Host, current.host != baseline.host),
@@ -82,7 +82,7 @@ impl LocalAddress {
     /// The address that the topology should have. `recorded` is what it has now, and `changed` are
     /// the parts whose configuration has changed since then (`None` if that is unknown). All other
     /// parts keep their recorded values, which may be translated by NAT.
-    pub(super) fn resolve(
+    pub(crate) fn resolve(
         &self,
         changed: Option<&BTreeSet<AddressPart>>,
         recorded: Option<&Address>,

@@ -33,7 +33,7 @@ struct BalanceInputs {
 }
 
 /// Background task that transfers this shard's leadership when that improves the balance.
-pub(super) async fn balance_leaders(cluster: Rc<Cluster>, group: GroupHandle) {
+pub(crate) async fn balance_leaders(cluster: Rc<Cluster>, group: GroupHandle) {
     // The current inputs, and when they last changed.
     let mut stable_since = (cluster.balance_inputs(), Instant::now());
     loop {

@@ -15,7 +15,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns an error if a group's storage fails.
-    pub(super) async fn bootstrap_groups(&self, shard: &GroupHandle) -> Result<(), GroupError> {
+    pub(crate) async fn bootstrap_groups(&self, shard: &GroupHandle) -> Result<(), GroupError> {
         let config = self.view.bootstrap_config();
         if config.bootstraps_shard() {
             bootstrap_group(shard, &config.shard().members).await?;

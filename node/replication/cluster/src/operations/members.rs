@@ -29,7 +29,7 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 const VOTER_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Background task that reconciles the shard group's membership.
-pub(super) async fn reconcile_shard_members(cluster: Rc<Cluster>, group: GroupHandle) {
+pub(crate) async fn reconcile_shard_members(cluster: Rc<Cluster>, group: GroupHandle) {
     reconcile(&cluster, &group, |cluster| {
         let topology = cluster.view.topology();
         let shard = topology.shard(cluster.view.shard_id())?;
@@ -44,7 +44,7 @@ pub(super) async fn reconcile_shard_members(cluster: Rc<Cluster>, group: GroupHa
 }
 
 /// Background task that reconciles the topology group's membership.
-pub(super) async fn reconcile_topology_members(cluster: Rc<Cluster>) {
+pub(crate) async fn reconcile_topology_members(cluster: Rc<Cluster>) {
     let Some(group) = cluster.groups.topology_group() else { return };
     reconcile(&cluster, &group, |cluster| {
         let topology = cluster.view.topology();
@@ -116,7 +116,7 @@ async fn reconcile(
 
 /// Background task of the topology group's leader: *forms* a new cluster by committing its
 /// bootstrap plan, and revises the topology voters.
-pub(super) async fn maintain_topology(cluster: Rc<Cluster>) {
+pub(crate) async fn maintain_topology(cluster: Rc<Cluster>) {
     let Some(group) = cluster.groups.topology_group() else { return };
     let mut raft_state = group.watch();
     let mut topology_changes = cluster.view.changes();

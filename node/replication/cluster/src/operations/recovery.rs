@@ -199,7 +199,7 @@ impl Cluster {
 /// Finishes the fence check when every peer has been heard from or has failed a ping. One reply is
 /// not enough, because its sender may be lost too. The wait is limited so that a shard does not
 /// depend on the others.
-pub(super) async fn check_fence(cluster: Rc<Cluster>) {
+pub(crate) async fn check_fence(cluster: Rc<Cluster>) {
     let deadline = Instant::now() + cluster.peers.timing().rpc_timeout();
     let is_pending = |node| {
         let detector = cluster.monitor.detector();
@@ -212,7 +212,7 @@ pub(super) async fn check_fence(cluster: Rc<Cluster>) {
 }
 
 /// Background task that pings the lost nodes while this node leads the topology group.
-pub(super) async fn contact_lost_nodes(cluster: Rc<Cluster>) {
+pub(crate) async fn contact_lost_nodes(cluster: Rc<Cluster>) {
     loop {
         next_tick(cluster.peers.timing().ping_interval() * LOST_PING_INTERVALS).await;
         let (topology, time_limit) =

@@ -97,12 +97,12 @@ impl Addresses {
     }
 
     /// Stores the address that `node` announces.
-    pub(super) fn set_announced(&self, node: RaftId, address: &Address) {
+    pub(crate) fn set_announced(&self, node: RaftId, address: &Address) {
         self.lock_entries().entry(node).or_default().announced = bus_address(address);
     }
 
     /// Stores other hosts at which `node` may listen on `port`. Returns whether they have changed.
-    pub(super) fn set_observed(&self, node: RaftId, hosts: &[IpAddr], port: u16) -> bool {
+    pub(crate) fn set_observed(&self, node: RaftId, hosts: &[IpAddr], port: u16) -> bool {
         let observed: Vec<_> =
             hosts.iter().map(|host| host_port(&host.to_string(), port)).collect();
         let mut entries = self.lock_entries();
@@ -113,7 +113,7 @@ impl Addresses {
     }
 
     /// Stores an address at which another node reaches `node`. Returns whether it is new.
-    pub(super) fn add_relayed(&self, node: RaftId, address: String) -> bool {
+    pub(crate) fn add_relayed(&self, node: RaftId, address: String) -> bool {
         let mut entries = self.lock_entries();
         let Some(entry) = entries.get_mut(&node) else { return false };
         let is_new = !entry.relayed.contains(&address);
@@ -124,22 +124,22 @@ impl Addresses {
         is_new
     }
 
-    pub(super) fn set_reachable(&self, node: RaftId, is_reachable: bool) {
+    pub(crate) fn set_reachable(&self, node: RaftId, is_reachable: bool) {
         self.lock_entries().entry(node).or_default().is_reachable = Some(is_reachable);
     }
 
     /// Whether `node` answered the latest ping. `None` before the first.
-    pub(super) fn is_reachable(&self, node: RaftId) -> Option<bool> {
+    pub(crate) fn is_reachable(&self, node: RaftId) -> Option<bool> {
         self.lock_entries().get(&node)?.is_reachable
     }
 
-    pub(super) fn preferred(&self, node: RaftId) -> Option<String> {
+    pub(crate) fn preferred(&self, node: RaftId) -> Option<String> {
         self.lock_entries().get(&node)?.preferred().cloned()
     }
 
     /// The addresses worth testing: all alternatives if the current address has failed, and
     /// otherwise the preferred address if a fallback is in use.
-    pub(super) fn candidates(&self, node: RaftId) -> Vec<String> {
+    pub(crate) fn candidates(&self, node: RaftId) -> Vec<String> {
         let entries = self.lock_entries();
         let Some(entry) = entries.get(&node) else { return Vec::new() };
         let alternatives = entry.recorded.iter().chain(&entry.observed).chain(&entry.relayed);
@@ -154,7 +154,7 @@ impl Addresses {
     }
 
     /// Sends the traffic for `node` to `address`, at which it has just answered.
-    pub(super) fn switch_to(&self, node: RaftId, address: String) {
+    pub(crate) fn switch_to(&self, node: RaftId, address: String) {
         if let Some(entry) = self.lock_entries().get_mut(&node) {
             entry.fallback = Some(address).filter(|address| Some(address) != entry.preferred());
         }
@@ -162,7 +162,7 @@ impl Addresses {
 
     /// Drops a fallback that has become the preferred address, so that it cannot mask the next
     /// address change.
-    pub(super) fn drop_redundant_fallback(&self, node: RaftId) {
+    pub(crate) fn drop_redundant_fallback(&self, node: RaftId) {
         if let Some(entry) = self.lock_entries().get_mut(&node)
             && entry.fallback.as_ref() == entry.preferred()
         {
@@ -178,16 +178,16 @@ impl AddressBook for Addresses {
 }
 
 /// `None` if the node does not know its host.
-pub(super) fn bus_address(address: &Address) -> Option<String> {
+pub(crate) fn bus_address(address: &Address) -> Option<String> {
     address.check().is_ok().then(|| host_port(&address.host, address.bus_port))
 }
 
 /// Names a node for operators: by its plaintext port, or by its TLS port if it has no other.
-pub(super) fn display_address(address: &Address) -> String {
+pub(crate) fn display_address(address: &Address) -> String {
     host_port(&address.host, if address.port == 0 { address.tls_port } else { address.port })
 }
 
-pub(super) fn event_node(node: &Node) -> EventNode {
+pub(crate) fn event_node(node: &Node) -> EventNode {
     EventNode { id: node.id.to_string(), address: display_address(&node.address()) }
 }
 

@@ -29,7 +29,7 @@ const REPORT_DURATION: Duration = Duration::from_secs(5);
 
 /// The part of a ping or its reply that reveals copies. Positions are pairs of term and index.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CopyCheck {
+pub(crate) struct CopyCheck {
     /// The sender's instance ID.
     instance: u64,
     /// A committed position that the sender has synced to its shard's log.
@@ -88,7 +88,7 @@ impl CopyDetector {
     }
 
     /// The [`CopyCheck`] for a message to `node`.
-    pub(super) fn copy_check_for(&self, node: RaftId) -> CopyCheck {
+    pub(crate) fn copy_check_for(&self, node: RaftId) -> CopyCheck {
         let synced = self.groups.shard_group().and_then(|group| group.durable_commit());
         CopyCheck {
             instance: self.instance,
@@ -98,13 +98,13 @@ impl CopyDetector {
     }
 
     /// Whether `check` comes from another process than the previous message of `node`.
-    pub(super) fn has_restarted(&self, node: RaftId, check: &CopyCheck) -> bool {
+    pub(crate) fn has_restarted(&self, node: RaftId, check: &CopyCheck) -> bool {
         self.records.borrow().get(&node).is_some_and(|peer| peer.instances[0] != check.instance)
     }
 
     /// Handles the [`CopyCheck`] from `node`, which may be another process with this node's ID.
     /// `is_for_me` is false if the sender expected a different node at this address.
-    pub(super) fn on_copy_check(&self, node: RaftId, check: &CopyCheck, is_for_me: bool) {
+    pub(crate) fn on_copy_check(&self, node: RaftId, check: &CopyCheck, is_for_me: bool) {
         if node == self.view.raft_id() {
             if check.instance != self.instance {
                 self.report_clone(node);
@@ -129,7 +129,7 @@ impl CopyDetector {
     }
 
     /// The IDs of the peers that two processes are using.
-    pub(super) fn cloned_peers(&self) -> Vec<String> {
+    pub(crate) fn cloned_peers(&self) -> Vec<String> {
         let (peers, now) = (self.records.borrow(), Instant::now());
         let cloned = peers.iter().filter(|(_, peer)| peer.is_cloned(now));
         cloned.filter_map(|(node, _)| Some(self.view.node_id(*node)?.to_string())).collect()

@@ -27,7 +27,7 @@ use crate::topology::proposals::Proposer;
 use crate::topology::view::{ClusterView, RoutingChange};
 
 /// Background task that tracks the local shard's leader and announces this node's elections.
-pub(super) async fn watch_shard_leader(
+pub(crate) async fn watch_shard_leader(
     leaders: Rc<Leaders>,
     own_address: Rc<OwnAddress>,
     group: GroupHandle,
@@ -87,7 +87,7 @@ impl Leaders {
     }
 
     /// Logs that this node has been elected and is ready to serve its shard.
-    pub(super) fn record_election(&self, group: &GroupHandle, term: Term, address: &Address) {
+    pub(crate) fn record_election(&self, group: &GroupHandle, term: Term, address: &Address) {
         let me = self.view.local_id();
         let last_contact = group.last_leader_contact();
         tracing::info!(group = %group.group(), term = term.0, "elected leader");
@@ -175,7 +175,7 @@ impl Leaders {
     }
 
     /// Records a hint that `leader` leads `shard` in `term`.
-    pub(super) fn record_leader_hint(&self, shard: ShardId, leader: NodeId, term: Term) {
+    pub(crate) fn record_leader_hint(&self, shard: ShardId, leader: NodeId, term: Term) {
         self.update_hints(|hints| hints.record_leader(shard, leader, term));
     }
 
@@ -236,7 +236,7 @@ impl Leaders {
 
     /// Handles a leader announcement. Unknown nodes are ignored; the topology will supply the
     /// leader later.
-    pub(super) fn on_announcement(&self, announcement: &Announcement) {
+    pub(crate) fn on_announcement(&self, announcement: &Announcement) {
         let Announcement { shard, leader, term } = announcement;
         if let (Ok(shard), Some(leader)) = (shard.0.parse(), self.view.node_id(*leader)) {
             self.record_leader_hint(shard, leader, *term);

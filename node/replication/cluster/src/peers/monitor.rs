@@ -135,7 +135,7 @@ impl PeerMonitor {
 
     /// Logs when this node loses or regains the quorum of a group that it leads. Called once per
     /// ping round.
-    pub(super) fn log_quorum_changes(&self) {
+    pub(crate) fn log_quorum_changes(&self) {
         let groups = [self.groups.shard_group(), self.groups.topology_group()];
         for (group, was_lost) in groups.iter().flatten().zip(&self.was_quorum_lost) {
             let is_lost = group.is_leader() && !group.has_quorum();
@@ -152,7 +152,7 @@ impl PeerMonitor {
     }
 
     /// Logs the peers that have failed or recovered. Called once per ping round.
-    pub(super) fn record_liveness_changes(&self) {
+    pub(crate) fn record_liveness_changes(&self) {
         let topology = self.view.topology();
         let now_ms = self.clock.unix_ms();
         let mut failed_peers = self.failed_peers.borrow_mut();

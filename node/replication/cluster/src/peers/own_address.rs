@@ -79,7 +79,7 @@ impl AddressState {
 }
 
 /// Keeps this node's address in the topology up to date.
-pub(super) async fn sync_recorded_address(own_address: Rc<OwnAddress>) {
+pub(crate) async fn sync_recorded_address(own_address: Rc<OwnAddress>) {
     let mut changes = own_address.view.changes();
     // The address of the latest proposal that completed.
     let mut proposed = None;
@@ -146,7 +146,7 @@ impl OwnAddress {
     }
 
     /// The address that this node announces.
-    pub(super) fn address(&self) -> Address {
+    pub(crate) fn address(&self) -> Address {
         let (state, options) = (self.state.borrow(), self.view.options());
         let recorded = self.recorded_address();
         let changed = state.baseline.is_some().then_some(&state.changed);
@@ -162,7 +162,7 @@ impl OwnAddress {
     }
 
     /// A peer has reached this node at the IP address `dialed`, or by name if `None`.
-    pub(super) fn on_dialed(&self, dialed: Option<IpAddr>) {
+    pub(crate) fn on_dialed(&self, dialed: Option<IpAddr>) {
         let local = &self.view.options().address;
         let announced = self.address().host.parse::<IpAddr>().ok().filter(|_| local.host.is_none());
         let mut state = self.state.borrow_mut();

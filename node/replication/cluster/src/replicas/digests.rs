@@ -19,7 +19,7 @@ use crate::topology::view::ClusterView;
 
 /// The digest of a replica's state at one log index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct DigestReport {
+pub(crate) struct DigestReport {
     index: LogIndex,
     /// 32 hex digits.
     digest: String,
@@ -27,7 +27,7 @@ pub(super) struct DigestReport {
 
 /// The last report of each replica.
 #[derive(Debug, Default)]
-pub(super) struct DigestReports {
+pub(crate) struct DigestReports {
     latest: BTreeMap<RaftId, DigestReport>,
     /// The last comparison in which a digest had a quorum.
     last_decided: DigestComparison,
@@ -137,17 +137,17 @@ impl Digests {
     }
 
     /// Records the digest of this node's state at `index`.
-    pub(super) fn on_own_digest(&self, index: LogIndex, digest: u128) {
+    pub(crate) fn on_own_digest(&self, index: LogIndex, digest: u128) {
         let report = DigestReport { index, digest: format!("{digest:032x}") };
         self.update(self.view.raft_id(), Some(report));
     }
 
-    pub(super) fn own_digest(&self) -> Option<DigestReport> {
+    pub(crate) fn own_digest(&self) -> Option<DigestReport> {
         self.reports.borrow().latest.get(&self.view.raft_id()).cloned()
     }
 
     /// Records the report of a member of this shard, and any divergence that it reveals.
-    pub(super) fn update(&self, from: RaftId, report: Option<DigestReport>) {
+    pub(crate) fn update(&self, from: RaftId, report: Option<DigestReport>) {
         self.reports.borrow_mut().update(from, report);
         self.compare_digests();
     }

@@ -100,7 +100,7 @@ impl MemoryReports {
         peers.map(|peer| peer.memory.free_bytes()).min().unwrap_or(u64::MAX)
     }
 
-    pub(super) fn set_peer_memory(&self, node: RaftId, report: MemoryReport) {
+    pub(crate) fn set_peer_memory(&self, node: RaftId, report: MemoryReport) {
         let (local, memory) = (self.local.get().unwrap_or(report), report.process);
         let extra = report.overhead_bytes.saturating_sub(local.overhead_bytes).max(0) as u64;
         let mut by_peer = self.by_peer.borrow_mut();

@@ -102,7 +102,7 @@ impl Migrations {
     }
 
     /// Returns the progress of the jobs whose source shard this node leads.
-    pub(super) fn own_progress(&self) -> Vec<(JobId, MigrationProgress)> {
+    pub(crate) fn own_progress(&self) -> Vec<(JobId, MigrationProgress)> {
         if !self.groups.is_leader() {
             return Vec::new();
         }
@@ -112,7 +112,7 @@ impl Migrations {
     }
 
     /// Merges the progress from a peer's ping and drops unknown jobs.
-    pub(super) fn merge_progress(&self, reported: Vec<(JobId, MigrationProgress)>) {
+    pub(crate) fn merge_progress(&self, reported: Vec<(JobId, MigrationProgress)>) {
         let topology = self.view.topology();
         let mut progress_by_job = self.progress.borrow_mut();
         progress_by_job.retain(|job, _| topology.migration(*job).is_some());

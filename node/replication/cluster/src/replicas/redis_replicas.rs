@@ -28,7 +28,7 @@ impl RedisReplicas {
     }
 
     /// Records that a member of this shard has Redis replicas now.
-    pub(super) fn mark_redis_replicas_seen(&self) {
+    pub(crate) fn mark_redis_replicas_seen(&self) {
         self.last_reported.set(Some(Instant::now()));
     }
 

@@ -100,13 +100,13 @@ impl Groups {
     }
 
     /// Stops this node from campaigning in either group, unless no other member can lead.
-    pub(super) fn stop_campaigning(&self) {
+    pub(crate) fn stop_campaigning(&self) {
         for group in self.both() {
             group.set_campaign_disabled(true);
         }
     }
 
-    pub(super) fn quorum_loss(&self) -> QuorumLoss {
+    pub(crate) fn quorum_loss(&self) -> QuorumLoss {
         let has_lost_quorum = |group: GroupHandle| group.is_leader() && !group.has_quorum();
         QuorumLoss {
             shard: self.shard_group().is_some_and(has_lost_quorum),

@@ -181,7 +181,7 @@ impl Proposer {
     /// # Errors
     /// Fails if the change is malformed or rejected, if this node is not the leader, or if the
     /// outcome is unknown.
-    pub(super) async fn propose_local(&self, payload: Bytes) -> Result<Bytes, ProposeError> {
+    pub(crate) async fn propose_local(&self, payload: Bytes) -> Result<Bytes, ProposeError> {
         if let Err(error) = Change::decode(&payload) {
             return Err(ProposeError::Refused(error.to_string().into()));
         }
@@ -304,7 +304,7 @@ impl Proposer {
 
     /// Retries a proposal until it is applied or rejected, or `should_retry` returns false. The
     /// change must be idempotent.
-    pub(super) async fn propose_with_retry(
+    pub(crate) async fn propose_with_retry(
         &self,
         change: &Change,
         should_retry: impl Fn() -> bool,

@@ -169,7 +169,7 @@ impl ClusterView {
 
     /// The topology with no slots assigned, as a Redis node reports it before it joins a cluster.
     /// Otherwise cluster clients would send every command here.
-    pub(super) fn topology_without_slots(&self) -> Topology {
+    pub(crate) fn topology_without_slots(&self) -> Topology {
         let mut topology = Topology::clone(&self.topology());
         let shard = self.bootstrap_config.shard().id;
         topology.apply(Change::ReleaseSlots { shard, slots: topology.slots_of(shard) });
