@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help verify fix test test-all test-clients test-deploy dist test-dist tools dashboard docs run bench instructions sim mutants coverage oracle differential operator sanitize fuzz soak
+.PHONY: help verify fix build-tests test test-all test-clients test-deploy dist test-dist tools proto dashboard docs run bench instructions sim mutants coverage oracle differential operator sanitize fuzz soak
 
 CARGO ?= cargo
 PORT ?= 7400
@@ -22,6 +22,8 @@ ARGS ?=
 ARTIFACTS ?=
 BUILD ?= release
 SIM_BUILD ?= sim
+# The programs under test.
+BIN_DIR = $(or $(QUORIS_BIN_DIR),target/debug)
 
 # The reference servers and the test runner, from `make tools`.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -36,6 +38,7 @@ verify: tools ## Check formatting, lints, documentation, scripts and dependencie
 	$(CARGO) fmt --all -- --check
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 	RUSTDOCFLAGS='-D warnings --cfg tokio_unstable' $(CARGO) doc --workspace --no-deps --document-private-items --locked --quiet
+	.ci/dashboard check
 	.ci/check-docs
 	.ci/check-proto
 	.ci/manual
@@ -45,17 +48,28 @@ fix: ## Apply clippy's suggestions and format the code
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
+# With --workspace and --examples, Cargo enables the same features of every dependency as for the
+# tests, so these two builds share all their work.
+BUILD_PROGRAMS = $(CARGO) build --workspace --locked --examples --bin quoris-node --bin cluster-cli
+BUILD_TESTS = $(CARGO) build --workspace --locked --tests
 # Testing the whole workspace builds both binaries, so the tests need not build them again.
-NEXTEST = QUORIS_BIN_DIR=target/debug $(CARGO) nextest run --workspace --locked $(TESTS)
-CARGO_TEST = QUORIS_BIN_DIR=target/debug $(CARGO) test --workspace --locked --no-fail-fast --tests \
+NEXTEST = QUORIS_BIN_DIR=$(BIN_DIR) $(CARGO) nextest run --workspace --locked $(TESTS)
+CARGO_TEST = QUORIS_BIN_DIR=$(BIN_DIR) $(CARGO) test --workspace --locked --no-fail-fast --tests \
     --config 'target."cfg(all())".runner = ["$(CURDIR)/.ci/test-runner"]' -- $(TESTS)
+DOCTESTS = $(CARGO) test --workspace --locked --doc --quiet
 LIST_SKIPPED = [ ! -e target/skipped ] || sort target/skipped | sed 's/^/SKIPPED /'
 
+build-tests: ## Build the programs and the tests
+	$(BUILD_TESTS)
+
+# The tools are installed during the build, and the doctests run beside the other tests.
 test: ## Run the tests that need no root, Docker or browser; TESTS=name selects some
-	$(if $(TESTS),,$(CARGO) test --workspace --locked --doc --quiet)
 	@rm -f target/skipped
-	@if .ci/tools nextest servers rclone redis-py; then $(NEXTEST); \
-	    else [ $$? = 77 ] && [ -z "$(CI)" ] || exit 1; $(CARGO_TEST); fi
+	@.ci/tools nextest servers rclone redis-py & tools=$$!; trap wait EXIT; \
+	    $(BUILD_TESTS); \
+	    $(if $(TESTS),true,$(DOCTESTS)) >target/doctests.log 2>&1 & doctests=$$!; \
+	    if wait $$tools; then $(NEXTEST); else [ $$? = 77 ] && [ -z "$(CI)" ] || exit 1; $(CARGO_TEST); fi; \
+	    wait $$doctests || { cat target/doctests.log; exit 1; }
 	@$(LIST_SKIPPED)
 
 test-clients: tools dashboard ## Test client libraries, the examples, the manual and the dashboard in a browser
@@ -66,10 +80,10 @@ test-clients: tools dashboard ## Test client libraries, the examples, the manual
 # The scripts exit with 77 if Docker or Kubernetes does not start. Any other failure stops the loop,
 # and so does that one with REQUIRE_CONTAINERS=1.
 test-deploy: tools dashboard ## Test the container image, the Compose files and the Helm chart (requires root)
-	$(CARGO) test --workspace --locked --no-run --quiet
+	$(if $(QUORIS_BIN_DIR),,$(BUILD_PROGRAMS) --quiet)
 	deploy/check.sh
 	for script in deploy/test.sh deploy/test-chart.sh; do \
-	    QUORIS_BIN_DIR=target/debug $$script || { [ $$? = 77 ] && [ -z "$(REQUIRE_CONTAINERS)" ] || exit 1; echo "SKIPPED $$script"; }; \
+	    QUORIS_BIN_DIR=$(BIN_DIR) $$script || { [ $$? = 77 ] && [ -z "$(REQUIRE_CONTAINERS)" ] || exit 1; echo "SKIPPED $$script"; }; \
 	done
 
 test-all: dashboard test test-clients test-deploy ## Run all tests
@@ -93,6 +107,10 @@ fuzz: ## Run the fuzz targets under libFuzzer and AddressSanitizer; TARGET=name 
 tools: ## Install the test dependencies: test runner, reference servers, Python and Node.js clients
 	.ci/tools
 
+proto: ## Regenerate the Rust code of the cluster bus from proto/proto
+	$(CARGO) run --locked -p quoris-proto --features generate --bin generate
+	sha256sum proto/proto/*.proto proto/src/generated/*.rs | LC_ALL=C sort -k 2 >proto/src/generated/SHA256SUMS
+
 dashboard: ## Build the web dashboard (requires npm)
 	.ci/dashboard
 
@@ -100,8 +118,8 @@ docs: ## Build the manual as a site in target/manual
 	.ci/manual
 
 run: dashboard ## Run a local cluster of three shards with three nodes each on ports 7400 to 7408
-	$(CARGO) build --profile demo --locked -p quoris-server -p quoris-cluster-cli
-	exec target/demo/cluster-cli demo --port $(PORT)
+	$(BUILD_PROGRAMS)
+	exec target/debug/cluster-cli demo --port $(PORT)
 
 ORACLE = $(CARGO) test --workspace --locked --test integration -- oracle::$(FAMILY)
 oracle: tools ## Test the engine against real servers with random commands; SEEDS=200 FROM=7 FAMILY=sets SERVER=Redis8
@@ -109,11 +127,11 @@ oracle: tools ## Test the engine against real servers with random commands; SEED
 	SEEDS=$(SEEDS) FROM=$(FROM) SERVER=$(SERVER) $(ORACLE)
 
 differential: tools ## Run multi-connection differential tests against redis-server; SEEDS=200 FROM=7
-	SEEDS=$(SEEDS) FROM=$(FROM) QUORIS_BIN_DIR=target/debug $(CARGO) test --workspace --locked --test integration -- differential::
+	SEEDS=$(SEEDS) FROM=$(FROM) QUORIS_BIN_DIR=$(BIN_DIR) $(CARGO) test --workspace --locked --test integration -- differential::
 
 # The test holds a socket for each port that it has reserved.
 operator: tools ## Run random cluster-cli operations and faults on real processes; SEEDS=50 FROM=7 STEPS=48
-	ulimit -n "$$(ulimit -Hn)"; SEEDS=$(SEEDS) FROM=$(FROM) STEPS=$(STEPS) QUORIS_BIN_DIR=target/debug \
+	ulimit -n "$$(ulimit -Hn)"; SEEDS=$(SEEDS) FROM=$(FROM) STEPS=$(STEPS) QUORIS_BIN_DIR=$(BIN_DIR) \
 	    $(CARGO) test --workspace --locked --test integration -- operator::cluster_recovers --nocapture
 
 bench: tools ## Benchmark against Redis and Valkey; BENCH='throughput --quick' runs a subset
@@ -121,7 +139,7 @@ bench: tools ## Benchmark against Redis and Valkey; BENCH='throughput --quick' r
 	QUORIS_BIN_DIR=target/release $(CARGO) bench --profile quick --locked -p quoris-tests --bench compare -- $(BENCH)
 
 instructions: tools ## Check the instructions per request against their budgets (requires valgrind); BUILD=debug
-	$(if $(filter debug,$(BUILD)),CARGO_INCREMENTAL=0 $(CARGO) test --workspace --locked --no-run --quiet,$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli)
+	$(if $(filter debug,$(BUILD)),CARGO_INCREMENTAL=0 $(BUILD_PROGRAMS) --quiet,$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli)
 	.ci/instructions $(BUILD)
 
 sim: ## Run the deterministic cluster simulation; SEEDS=100 (count) FROM=7 (first seed) PROFILE=name ARGS=--help

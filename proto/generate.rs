@@ -1,19 +1,19 @@
-//! Compiles the `.proto` files in pure Rust, so that building does not require `protoc`.
+//! Regenerates `src/generated` from the `.proto` files: `make proto`.
+//!
+//! The output is committed, because the generator takes much longer to build than the code that it
+//! writes. The compiler is written in Rust, so `protoc` is not required.
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    const FILES: [&str; 7] = [
-        "proto/raft.proto",
-        "proto/admin.proto",
-        "proto/pubsub.proto",
-        "proto/migration.proto",
-        "proto/forwarding.proto",
-        "proto/gateway.proto",
-        "proto/transactions.proto",
-    ];
-    for file in FILES {
-        println!("cargo::rerun-if-changed={file}");
-    }
-    let descriptors = protox::compile(FILES, ["proto"])?;
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+use std::error::Error;
+use std::fs;
+use std::path::Path;
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let (sources, output) = (root.join("proto"), root.join("src/generated"));
+    let entries = fs::read_dir(&sources)?.map(|entry| entry.map(|entry| entry.path()));
+    let mut files = entries.collect::<Result<Vec<_>, _>>()?;
+    files.sort();
+    let descriptors = protox::compile(files, [sources])?;
+    tonic_prost_build::configure().bytes(".").out_dir(output).compile_fds(descriptors)?;
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! The messages and services of the cluster bus, generated from `proto/*.proto`. The `.proto` files
-//! document each call, and other crates implement them.
+//! document each call, and other crates implement them. After changing one, run `make proto`.
 //!
 //! Nodes of different releases exchange these messages, so field numbers are never reused and never
 //! change their type.
@@ -25,35 +25,35 @@
 /// Replication: append, vote, snapshot, leader transfer.
 pub mod raft {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
-    tonic::include_proto!("quoris.raft.v1");
+    include!("generated/quoris.raft.v1.rs");
 }
 
 /// Forwarded proposals, leader announcements, pings and leadership transfer requests.
 pub mod admin {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
-    tonic::include_proto!("quoris.admin.v1");
+    include!("generated/quoris.admin.v1.rs");
 }
 
 /// Pub/Sub messages and subscriptions.
 pub mod pubsub {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
-    tonic::include_proto!("quoris.pubsub.v1");
+    include!("generated/quoris.pubsub.v1.rs");
 }
 
 /// Slot migration between shards.
 pub mod migration {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
-    tonic::include_proto!("quoris.migration.v1");
+    include!("generated/quoris.migration.v1.rs");
 }
 
 /// The commands of standalone clients and their replies.
 pub mod forwarding {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
-    tonic::include_proto!("quoris.forwarding.v1");
+    include!("generated/quoris.forwarding.v1.rs");
 }
 
 /// Calls about the clients and statistics of another node.
 pub mod gateway {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
-    tonic::include_proto!("quoris.gateway.v1");
+    include!("generated/quoris.gateway.v1.rs");
 }

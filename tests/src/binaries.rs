@@ -29,16 +29,8 @@ fn directory() -> &'static Path {
         }
         let status = Command::new(env!("CARGO"))
             .current_dir(root())
-            .args([
-                "build",
-                "--quiet",
-                "--locked",
-                "-p",
-                "quoris-server",
-                "-p",
-                "quoris-cluster-cli",
-            ])
-            .arg("--bins")
+            .args(["build", "--quiet", "--locked", "--workspace", "--examples"])
+            .args(["--bin", "quoris-node", "--bin", "cluster-cli"])
             .status()
             .expect("failed to run cargo");
         assert!(status.success(), "failed to build the binaries under test");

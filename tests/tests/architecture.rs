@@ -350,7 +350,7 @@ fn collect_sources(dir: &Path, sources: &mut Vec<PathBuf>) {
     for entry in entries {
         let path = entry.expect("failed to read a directory entry").path();
         let name = path.file_name().expect("a listed entry has a name");
-        if path.is_dir() && name != "target" && name != "node_modules" {
+        if path.is_dir() && !["target", "node_modules", "generated"].iter().any(|it| name == *it) {
             collect_sources(&path, sources);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             sources.push(path);
