@@ -24,8 +24,7 @@ const BAD_POLICY: CommandError = CommandError::fixed(
 const BAD_PAYLOAD: CommandError =
     CommandError::fixed("ERR DUMP payload version or checksum are wrong");
 const NOT_A_FUNCTION: CommandError = CommandError::fixed("ERR given type is not a function");
-const PRE_GA_FORMAT: CommandError =
-    CommandError::fixed("ERR Pre-release function format not supported.");
+const PRE_GA_FORMAT: CommandError = CommandError::fixed("ERR Pre-GA function format not supported");
 const TRUNCATED: CommandError = CommandError::fixed("ERR Failed loading library payload");
 const TOO_LARGE: CommandError =
     CommandError::fixed("ERR The libraries of a payload may expand to at most 16 MiB");

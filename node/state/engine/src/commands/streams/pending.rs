@@ -106,9 +106,7 @@ fn write_summary(group: &Group, reply: &mut Writer<'_>) {
 
 fn write_pending_entries(group: &Group, filter: &Filter<'_>, now_ms: i64, reply: &mut Writer<'_>) {
     let consumer = filter.consumer.map(|consumer_name| group.consumer(consumer_name));
-    // An empty consumer name selects the entries released with `XNACK`.
-    let only_released = matches!((consumer, filter.consumer), (Some(None), Some([])));
-    if matches!(consumer, Some(None)) && !only_released || filter.start > filter.end {
+    if matches!(consumer, Some(None)) || filter.start > filter.end {
         reply.array(0);
         return;
     }
@@ -121,7 +119,7 @@ fn write_pending_entries(group: &Group, filter: &Filter<'_>, now_ms: i64, reply:
         let owner = group.owner(pending);
         let idle_ms = now_ms.saturating_sub(pending.delivered_at_ms);
         let is_idle = filter.min_idle_ms == 0 || idle_ms >= filter.min_idle_ms;
-        if owner.is_some() && (only_released || !is_idle) {
+        if owner.is_some() && !is_idle {
             continue;
         }
         reply.array(4);
