@@ -114,7 +114,15 @@ pub(crate) fn run_line(replica: &mut Replica, line: &[u8]) -> Vec<u8> {
 /// Returns the request lines of each golden script below `dir`.
 pub(crate) fn golden_scripts(dir: &str) -> Vec<Vec<Vec<u8>>> {
     let requests = |(_, text): (_, Vec<u8>)| {
-        lines(&text).filter_map(|line| line.strip_prefix(b"> ")).map(<[u8]>::to_vec).collect()
+        let request = |line: &[u8]| {
+            // Tags in brackets may precede the prompt.
+            let tags = line.iter().position(|byte| *byte == b']').filter(|_| line[0] == b'[');
+            line[tags.map_or(0, |end| end + 1)..]
+                .trim_ascii_start()
+                .strip_prefix(b"> ")
+                .map(<[u8]>::to_vec)
+        };
+        lines(&text).filter_map(request).collect()
     };
     read_files(format!("../../node/state/engine/tests/scripts/{dir}"))
         .into_iter()

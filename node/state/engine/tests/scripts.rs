@@ -20,10 +20,9 @@
 //! * `> @now 1000`, `> @now +500`: set or advance the clock, in milliseconds;
 //! * `> @seed 7`, `> @db 3`, `> @resp3`, `> @resp2`;
 //! * `> @version 1`: apply entries at an older engine version;
-//! * `> @effects on`: show events and touched keys beneath each reply;
-//! * `> @quoris-only`: the script tests behavior that differs from Redis or that Redis lacks.
+//! * `> @effects on`: show events and touched keys beneath each reply.
 //!
-//! Three tags may precede a prompt. `[sorted] > KEYS *` sorts the elements of the reply.
+//! Tags may precede a prompt. `[sorted] > KEYS *` sorts the elements of the reply.
 //! `[seeded] > RANDOMKEY` marks a reply that depends on the hash seed.
 //! `[local] > OBJECT IDLETIME a` marks one that depends on state that is not in snapshots.
 //!
@@ -32,9 +31,13 @@
 //! replies and on the digest after every command.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine scripts::` rewrites the expected replies;
-//! review the diff. `SCRIPT=strings/set` runs the scripts whose path contains that text. The
-//! scripts are also compared with Redis 8.8, except those that set the clock, show effects or are
-//! marked `@quoris-only`.
+//! review the diff. `SCRIPT=strings/set` runs the scripts whose path contains that text.
+//!
+//! Every script also runs against Redis 8.8. Module [`oracle`] describes the tags of commands that
+//! Redis lacks or answers differently.
+
+#[path = "scripts_oracle.rs"]
+mod oracle;
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -147,84 +150,4 @@ fn scripts_match_expected_replies_in_all_modes() {
         }
     }
     assert!(failed.is_empty(), "these scripts failed: {failed:#?}");
-}
-
-/// Runs the same scripts against a real Redis.
-mod oracle {
-    use super::{Command, Context, Error, Runner, script_paths};
-    use crate::support::server::{Product, Server};
-
-    /// Scripts whose replies differ from those of Redis 8.8 on purpose, with the reason.
-    const KNOWN_DIFFERENCES: [(&str, &str); 4] = [
-        ("functions/dump", "payloads have the oldest RDB version that can hold them"),
-        ("keys/dump", "payloads have the oldest RDB version that can hold them"),
-        ("keys/clusterscan", "only Valkey has the command"),
-        ("strings/set", "the limit of embstr is 44 bytes, whatever the length of the key"),
-    ];
-
-    struct Oracle(Server);
-
-    impl Runner for Oracle {
-        type Command = Command;
-
-        fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
-            let line = match command.name.split_once(' ') {
-                Some(("@db", number)) => format!("SELECT {number}"),
-                _ if command.name == "@resp3" => "HELLO 3".into(),
-                _ if command.name == "@resp2" => "HELLO 2".into(),
-                _ => command.name.clone(),
-            };
-            let is_directive = line.starts_with('@') || command.name.starts_with('@');
-            if line.starts_with('@') {
-                return Ok(String::new());
-            }
-            let reply = self.0.inline(&line);
-            let reply = if context.tags.contains("sorted") { reply.sorted() } else { reply };
-            Ok(if is_directive { String::new() } else { reply.render() })
-        }
-    }
-
-    /// Excludes seed-dependent and node-local replies from the comparison.
-    struct SkipNonPortable<R>(R);
-
-    impl<R: Runner<Command = Command>> Runner for SkipNonPortable<R> {
-        type Command = Command;
-
-        fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
-            let output = self.0.run(command, context)?;
-            let differs = context.tags.contains("seeded") || context.tags.contains("local");
-            Ok(if differs { String::new() } else { output })
-        }
-    }
-
-    #[test]
-    fn replies_match_real_redis() {
-        let mut differing = 0;
-        for path in script_paths() {
-            let input = std::fs::read_to_string(&path).expect("a readable script");
-            if ["@now", "@effects", "@quoris-only"]
-                .iter()
-                .any(|directive| input.contains(directive))
-            {
-                continue;
-            }
-            let oracle = Oracle(Server::start(Product::Redis8, &[], None));
-            let expected = goldenscript::generate(&mut SkipNonPortable(oracle), &input)
-                .expect("failed to run the script");
-            let mut actual = SkipNonPortable(super::ScriptRunner::new(super::RunMode::Plain));
-            let actual =
-                goldenscript::generate(&mut actual, &input).expect("failed to run the script");
-            let is_known = KNOWN_DIFFERENCES.iter().any(|(name, _)| path.ends_with(name));
-            if (actual != expected) != is_known {
-                differing += 1;
-                eprintln!("=== {}", path.display());
-                for (actual_line, expected_line) in
-                    actual.lines().zip(expected.lines()).filter(|(a, b)| a != b)
-                {
-                    eprintln!("  quoris {actual_line}\n  redis  {expected_line}");
-                }
-            }
-        }
-        assert_eq!(differing, 0, "scripts differ from the real server");
-    }
 }

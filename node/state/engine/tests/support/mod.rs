@@ -1,6 +1,7 @@
 //! Shared support code for the engine's integration tests.
 
 pub mod allocator;
+pub mod frozen_clock;
 pub mod generate;
 pub mod page;
 pub mod payload;

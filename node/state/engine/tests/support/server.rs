@@ -23,8 +23,17 @@ pub struct Server {
 impl Server {
     /// Starts a server, loading `file` as its RDB file if given.
     pub fn start(product: Product, settings: &[&str], file: Option<&[u8]>) -> Server {
-        let dir = unique_temp_dir(product);
-        std::fs::create_dir_all(&dir).expect("failed to create a temporary directory");
+        Server::start_with(product, settings, file, &[])
+    }
+
+    /// Like [`Server::start`], with additional environment variables.
+    pub fn start_with(
+        product: Product,
+        settings: &[&str],
+        file: Option<&[u8]>,
+        environment: &[(&str, PathBuf)],
+    ) -> Server {
+        let dir = create_temp_dir();
         if let Some(file) = file {
             std::fs::write(dir.join("dump.rdb"), file).expect("failed to write the RDB file");
         }
@@ -33,6 +42,7 @@ impl Server {
             .args(settings)
             // SORT ALPHA follows the locale.
             .env("LC_ALL", "C")
+            .envs(environment.iter().cloned())
             .current_dir(&dir)
             .stdout(Stdio::piped())
             .spawn()
@@ -78,6 +88,11 @@ impl Server {
         commands.iter().map(receive).collect()
     }
 
+    /// Replaces the RDB file, which `DEBUG RELOAD NOSAVE` loads.
+    pub fn write_rdb_file(&self, file: &[u8]) {
+        std::fs::write(self.dir.join("dump.rdb"), file).expect("failed to write the RDB file");
+    }
+
     /// Runs `SAVE` and returns the RDB file.
     pub fn save(&mut self) -> Vec<u8> {
         assert_eq!(self.call(&["SAVE"]), Reply::Simple("OK".into()));
@@ -92,12 +107,14 @@ fn format_commands<W: AsRef<[u8]>>(commands: &[impl AsRef<[W]>]) -> String {
     commands.iter().map(|args| line(args.as_ref())).collect::<Vec<String>>().join("\n")
 }
 
-/// Returns a unique temporary directory path.
-fn unique_temp_dir(product: Product) -> PathBuf {
+/// Creates a temporary directory with a unique name.
+pub(super) fn create_temp_dir() -> PathBuf {
     use std::sync::atomic::{AtomicUsize, Ordering};
     static STARTED: AtomicUsize = AtomicUsize::new(0);
     let number = STARTED.fetch_add(1, Ordering::Relaxed);
-    std::env::temp_dir().join(format!("oracle-{}-{product:?}-{number}", std::process::id()))
+    let dir = std::env::temp_dir().join(format!("oracle-{}-{number}", std::process::id()));
+    std::fs::create_dir_all(&dir).expect("failed to create a temporary directory");
+    dir
 }
 
 impl Drop for Server {

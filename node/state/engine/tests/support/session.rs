@@ -263,7 +263,6 @@ impl Session {
             ["@db", _] => self.db = number(1) as u16,
             ["@resp2"] => self.protocol = Protocol::Resp2,
             ["@resp3"] => self.protocol = Protocol::Resp3,
-            ["@quoris-only"] => {}
             ["@effects", "on"] => self.show_effects = true,
             ["@effects", "off"] => self.show_effects = false,
             _ => panic!("no such directive: {line}"),
