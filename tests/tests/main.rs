@@ -5,7 +5,6 @@ mod architecture;
 mod clients;
 mod cluster;
 mod dashboard;
-mod development_builds;
 mod differential;
 mod examples;
 mod failover_clients;

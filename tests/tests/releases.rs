@@ -1,13 +1,16 @@
-//! The files that earlier releases have written load with the same contents.
+//! The files that earlier releases have written load with the same contents, or are refused
+//! unchanged.
 //!
 //! `tests/fixtures/releases/generate` adds those of a release.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use quoris_tests::client::query_text;
 use quoris_tests::node::{Node, copy_dir};
-use quoris_tests::subprocess::cli;
+use quoris_tests::subprocess::{ProcessOutput, cli};
 use quoris_tests::wait;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/releases");
@@ -47,6 +50,49 @@ fn restore(release: &Path, options: &[&str]) -> Node {
     node
 }
 
+/// The modification time and the contents of `path` and of everything below it.
+fn read_tree(path: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
+    let modified = fs::metadata(path).unwrap().modified().unwrap();
+    if path.is_file() {
+        return [(path.to_owned(), (modified, fs::read(path).unwrap()))].into();
+    }
+    let below = fs::read_dir(path).unwrap().flat_map(|entry| read_tree(&entry.unwrap().path()));
+    below.chain([(path.to_owned(), (modified, Vec::new()))]).collect()
+}
+
+fn edit(path: &Path, from: &str, to: &str) {
+    let text = fs::read_to_string(path).unwrap();
+    assert!(text.contains(from), "{text}");
+    fs::write(path, text.replace(from, to)).unwrap();
+}
+
+#[track_caller]
+fn assert_refused(dir: &Path, reason: &str, run: impl FnOnce() -> ProcessOutput) {
+    let (before, output) = (read_tree(dir), run());
+    assert!(output.code.is_some_and(|it| it != 0) && output.stderr.contains(reason), "{output:#?}");
+    assert!(read_tree(dir) == before, "{} has changed: {output:#?}", dir.display());
+}
+
+/// Returns a stopped node with a copy of a data directory.
+fn node_with(fixture: &Path) -> Node {
+    let node = Node::prepare(&[], ARGUMENTS);
+    copy_dir(fixture, &node.data_dir());
+    node
+}
+
+fn assert_start_is_refused(node: &mut Node, reason: &str) {
+    // The ports of two nodes must not overlap, although the refusal precedes listening.
+    node.set_ports([node.address().port(), node.address().port() + 2]);
+    for arguments in [&[][..], &["--nodes", "2"], &["--persistence", "none"]] {
+        node.set_arguments(arguments);
+        assert_refused(&node.data_dir(), reason, || node.run_until_exit());
+    }
+}
+
+fn assert_repair_is_refused(dir: &Path, reason: &str) {
+    assert_refused(dir, reason, || cli(&["repair", "--accept-loss", dir.to_str().unwrap()]));
+}
+
 #[test]
 fn data_directory_is_replayed_and_keeps_its_version() {
     for release in releases() {
@@ -74,6 +120,31 @@ fn archive_is_replayed() {
         let (archive, until) = (release.join("archive"), read_line(&release.join("archive.until")));
         let node = restore(&release, &["--archive", archive.to_str().unwrap(), "--until", &until]);
         assert_contents(&node, &release.join("data.digest"));
+    }
+}
+
+#[test]
+fn data_directory_of_an_unknown_format_is_refused() {
+    for (line, reason) in [("", "a known format"), ("format 999", "needs cluster version 999")] {
+        let mut node = node_with(&Path::new(FIXTURES).join("0.1.0-rc.2/data"));
+        edit(&node.data_dir().join("node.id"), "format 2", line);
+        assert_start_is_refused(&mut node, reason);
+        assert_repair_is_refused(&node.data_dir(), reason);
+    }
+}
+
+#[test]
+fn backup_of_an_unknown_format_is_refused() {
+    let node = Node::start(&[]);
+    let (dir, address) = (node.dir().join("backup"), node.address().to_string());
+    for (field, reason) in
+        [(r#""format": 1"#, "missing field `version`"), (r#""version": 9"#, "unsupported format 9")]
+    {
+        copy_dir(&Path::new(FIXTURES).join("0.1.0-rc.2/backup"), &dir);
+        edit(&dir.join("manifest.json"), r#""version": 1"#, field);
+        let path = dir.to_str().unwrap();
+        assert_refused(&dir, reason, || cli(&["restore", "--yes", path, &address]));
+        assert_refused(&dir, reason, || cli(&["backup", "verify", path]));
     }
 }
 

@@ -123,7 +123,6 @@ impl Manifest {
 
     /// Parses and validates a manifest. `location` names it in errors.
     pub fn parse(bytes: &[u8], location: &str) -> CliResult<Self> {
-        Self::refuse_development_build(bytes, location)?;
         let invalid = |reason: String| {
             CliError::aborted(format!("{location}: invalid backup manifest: {reason}"))
         };
@@ -136,19 +135,6 @@ impl Manifest {
             return Err(invalid(format!("{} is not a file in the backup directory", shard.file)));
         }
         Ok(manifest)
-    }
-
-    /// Fails for a manifest from before the first release, which has `format` instead of `version`.
-    pub fn refuse_development_build(bytes: &[u8], location: &str) -> CliResult {
-        let fields: serde_json::Value = serde_json::from_slice(bytes).unwrap_or_default();
-        if fields.get("format").is_none() {
-            return Ok(());
-        }
-        Err(CliError::aborted(format!(
-            "{location}: written by a development build, and left unchanged; to carry the data \
-             over, load each .rdb file of the backup with `cluster-cli restore --replace FILE`, \
-             and store new backups elsewhere"
-        )))
     }
 
     /// Writes the manifest atomically and durably, which completes the backup.

@@ -17,7 +17,6 @@ pub use quoris_diagnostics::reply::ReplyExt;
 
 use crate::{
     address::Address,
-    args::Side,
     connect::{
         Connector,
         diagnostics::{Fields, info_number, parse_info},
@@ -61,15 +60,6 @@ impl Connection {
             connection.call(&args).await?;
         }
         let info = parse_info(&connection.call(&["INFO", "cluster"]).await?);
-        if connector.side == Side::Cluster
-            && info.contains_key("quoris_cluster_id")
-            && !info.contains_key("quoris_plan_format")
-        {
-            return Err(CliError::aborted(format!(
-                "{endpoint} runs a development build; stop its writers, and copy its data to a \
-                 new cluster with `cluster-cli import`"
-            )));
-        }
         let node_id = if info_number(&info, "cluster_enabled") == Some(1) {
             connection.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default()
         } else {

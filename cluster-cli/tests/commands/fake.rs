@@ -28,7 +28,7 @@ pub enum PlanBehavior {
     /// Replies with an error.
     Reject,
     /// Reports no plan format.
-    DevelopmentBuild,
+    NoFormat,
 }
 
 #[derive(Debug, Default)]
@@ -181,7 +181,7 @@ impl State {
         Some(match command {
             ["PING"] => "+PONG\r\n".into(),
             ["CLUSTER", "MYID"] => bulk(&id.to_string()),
-            ["INFO", ..] if self.behaviors.get(&id) == Some(&PlanBehavior::DevelopmentBuild) => {
+            ["INFO", ..] if self.behaviors.get(&id) == Some(&PlanBehavior::NoFormat) => {
                 bulk("cluster_enabled:1\r\nquoris_cluster_id:\r\n")
             }
             ["CLUSTER", "INFO"] => bulk("cluster_current_epoch:1\r\n"),

@@ -62,19 +62,12 @@ async fn disconnect_after_accepting_plan_is_retried() {
 }
 
 #[tokio::test]
-async fn development_build_is_refused_before_any_node_changes() {
-    let behaviors = [PlanBehavior::Accept, PlanBehavior::Accept, PlanBehavior::DevelopmentBuild];
+async fn server_without_a_plan_format_is_refused_before_any_node_changes() {
+    let behaviors = [PlanBehavior::Accept, PlanBehavior::Accept, PlanBehavior::NoFormat];
     let nodes = FakeNodes::start(&behaviors).await;
     let output = nodes.create(&[]).await;
-    assert!(output_text(&output).contains("development build"), "{}", output_text(&output));
+    assert!(output_text(&output).contains("is not a Quoris node"), "{}", output_text(&output));
     assert_eq!((output.status.code(), nodes.formed_count()), (Some(4), 0));
-
-    let (new, old, dir) = (nodes.address(0), nodes.address(2), tempfile::tempdir().unwrap());
-    let backup = ["backup", dir.path().to_str().unwrap(), &old];
-    for arguments in [&["add-node", &new, "-n", &old, "--yes"][..], &backup] {
-        let text = output_text(&cluster_cli(arguments).await);
-        assert!(text.contains("development build"), "{text}");
-    }
 }
 
 #[tokio::test]

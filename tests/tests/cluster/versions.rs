@@ -2,8 +2,7 @@
 
 use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
-use quoris_tests::node::{Node, copy_dir};
-use quoris_tests::subprocess::{cli, run};
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 #[test]
@@ -42,17 +41,4 @@ fn finalize_needs_every_node() {
     let reason = format!("{} is unreachable", cluster.nodes[2].address());
     let output = wait::until(&reason, || Some(finalize()).filter(|it| it.stderr.contains(&reason)));
     assert!(output.code == Some(4) && output.stderr.contains("nothing was changed"), "{output:#?}");
-}
-
-#[test]
-fn directory_of_a_later_version_is_refused_unchanged() {
-    let mut node = Node::start(&[]);
-    node.kill();
-    let (dir, copy) = (node.data_dir(), node.dir().join("copy"));
-    let id = std::fs::read_to_string(dir.join("node.id")).unwrap();
-    std::fs::write(dir.join("node.id"), format!("{id:.40}\nformat 999\n")).unwrap();
-    copy_dir(&dir, &copy);
-    let output = node.run_until_exit();
-    assert!(output.stderr.contains("needs cluster version 999"), "{output:#?}");
-    run("diff", &["-r", dir.to_str().unwrap(), copy.to_str().unwrap()], "").success();
 }

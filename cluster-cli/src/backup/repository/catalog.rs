@@ -72,9 +72,6 @@ pub async fn read_catalog(store: &Store) -> CliResult<Vec<StoredBackup>> {
             Some(manifest) => store.read(&manifest.key).await?,
             None => None,
         };
-        if let Some(bytes) = &bytes {
-            Manifest::refuse_development_build(bytes, &format!("backup {name}"))?;
-        }
         let state = bytes.map_or(BackupState::Incomplete, |bytes| evaluate(&bytes, &objects));
         backups.push(StoredBackup { name, objects, state });
     }

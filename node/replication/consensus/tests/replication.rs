@@ -210,10 +210,6 @@ fn unauthenticated_peer_is_rejected() {
         let mut candidate = RaftClient::new(endpoint.connect().await.unwrap());
         let error = candidate.vote(VoteRequest::default()).await.unwrap_err();
         assert_eq!(error.code(), Code::Unauthenticated);
-        let mut request = tonic::Request::new(VoteRequest::default());
-        request.metadata_mut().insert("quoris-secret", crate::common::SECRET.parse().unwrap());
-        let error = candidate.vote(request).await.unwrap_err();
-        assert!(error.message().contains("development build"), "{error}");
         let mismatch = cluster.nodes[&1].peers.ping(1, 2, "another cluster").await.unwrap_err();
         assert!(mismatch.to_string().contains("another cluster"), "{mismatch}");
         cluster.nodes[&1].peers.ping(1, 2, CLUSTER).await.unwrap();

@@ -35,16 +35,9 @@ pub enum IdentityError {
     #[error("{path}: locked by a running node; stop it or choose another directory")]
     InUse { path: PathBuf },
     #[error(
-        "{path}: not a node id of 40 hexadecimal digits; restore it from a backup or choose an empty directory"
+        "{path}: not a node id of 40 hexadecimal digits followed by a known format; restore it from a backup or choose an empty directory"
     )]
     Corrupt { path: PathBuf },
-    /// `node.id` has no format version, so the directory is from before the first release.
-    #[error(
-        "{path}: written by a development build, and left unchanged; to carry the data over, run \
-         SAVE with that build, start this release on an empty directory, and load the newest file \
-         in each shard leader's snapshots/ with `cluster-cli restore --replace FILE`"
-    )]
-    DevelopmentBuild { path: PathBuf },
     #[error(
         "{path}: needs cluster version {version}, but this release supports only up to \
          {supported}; start the release that wrote it, or a newer one"
@@ -246,7 +239,6 @@ fn read_id(disk: &dyn Disk, path: &Path, supported: u32) -> Result<(String, u32)
     let lines: Vec<_> = text.lines().collect();
     let version = lines.get(1).and_then(|it| it.strip_prefix(VERSION_PREFIX)?.parse::<u32>().ok());
     match (&lines[..], version) {
-        (&[id], _) if is_id(id) => Err(IdentityError::DevelopmentBuild { path }),
         (&[id, ..], Some(version @ 1..)) if is_id(id) => {
             check_version(&path, version, supported)?;
             Ok((id.to_owned(), version))

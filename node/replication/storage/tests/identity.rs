@@ -92,7 +92,7 @@ fn a_new_identity_survives_a_crash() {
 
 #[test]
 fn directory_of_another_format_is_refused_unchanged() {
-    for (format, advice) in [("", "development build"), ("format 999\n", "release that wrote it")] {
+    for (format, advice) in [("", "a known format"), ("format 999\n", "release that wrote it")] {
         on_both_disks(|disk, dir| {
             disk.create_dir_all(dir).unwrap();
             write(disk, &dir.join("node.id"), format!("{}\n{format}", "ab".repeat(20)).as_bytes());

@@ -260,20 +260,24 @@ fn stale_bytes_in_recycled_segment_are_not_a_torn_record() {
 }
 
 #[test]
-fn last_segment_of_a_newer_format_is_not_taken_for_a_torn_one() {
-    on_both_disks(|disk, dir| {
-        append(&mut open(&disk, dir), &records(0..1, 1));
-        let path = dir.join(&disk.list(dir).unwrap()[0]);
-        let mut bytes = quoris_storage::read_file(&*disk, &path).unwrap();
-        bytes[8] += 1;
-        let checksum = crc32c::crc32c(&bytes[..48]);
-        bytes[48..52].copy_from_slice(&checksum.to_le_bytes());
-        quoris_storage::replace_private_file(&*disk, &path, &bytes).unwrap();
-        let read = quoris_storage::LogTail::new(disk.clone(), dir).read(drop);
-        for error in [read.unwrap_err(), Log::open(disk.clone(), dir, SMALL).unwrap_err()] {
-            assert!(error.to_string().contains("another version"), "{error}");
-        }
-    });
+fn last_segment_of_an_unknown_format_is_not_taken_for_a_torn_one() {
+    let (magic, version) = (4, 8);
+    for field in [magic, version] {
+        on_both_disks(|disk, dir| {
+            append(&mut open(&disk, dir), &records(0..1, 1));
+            let path = dir.join(&disk.list(dir).unwrap()[0]);
+            let mut bytes = quoris_storage::read_file(&*disk, &path).unwrap();
+            bytes[field] += 1;
+            let checksum = crc32c::crc32c(&bytes[..48]);
+            bytes[48..52].copy_from_slice(&checksum.to_le_bytes());
+            quoris_storage::replace_private_file(&*disk, &path, &bytes).unwrap();
+            let read = quoris_storage::LogTail::new(disk.clone(), dir).read(drop);
+            for error in [read.unwrap_err(), Log::open(disk.clone(), dir, SMALL).unwrap_err()] {
+                assert!(error.to_string().contains("another version"), "{error}");
+            }
+            assert_eq!(quoris_storage::read_file(&*disk, &path).unwrap(), bytes);
+        });
+    }
 }
 
 #[test]

@@ -12,9 +12,6 @@ use super::inbound::{CallerId, InboundConnections};
 use crate::secret::{SECRET_HEADER, Secret};
 use crate::tls::BusTls;
 
-/// Development builds send and expect the secret in this header, so calls fail in both directions.
-const DEVELOPMENT_SECRET_HEADER: &str = "quoris-secret";
-
 /// Bytes that suffice for the HTTP/2 preface and the headers of a request with an accepted secret.
 pub(super) fn read_limit(tls: &BusTls) -> usize {
     let longest = tls.accepted().iter().map(|credential| credential.secret.reveal().len()).max();
@@ -38,12 +35,6 @@ impl Interceptor for Authenticator {
             ));
         }
         let Some(presented) = request.metadata().get(SECRET_HEADER) else {
-            if request.metadata().contains_key(DEVELOPMENT_SECRET_HEADER) {
-                return Err(Status::failed_precondition(
-                    "the caller runs a development build, which cannot share a cluster with this \
-                     release; copy its data to a new cluster with `cluster-cli import`",
-                ));
-            }
             return Err(Status::unauthenticated("the cluster secret is missing"));
         };
         let is_match =

@@ -51,12 +51,6 @@ pub enum LogError {
         path: PathBuf,
         detail: String,
     },
-    /// The segment is from before the first release.
-    #[error(
-        "{path}: written by a development build; read it with that build's cluster-cli, or carry \
-         the data over with its `restore --until` and then `cluster-cli import`"
-    )]
-    DevelopmentBuild { path: PathBuf },
     /// The directory contains a file that does not belong to the log.
     #[error("{path}: not a segment of this log; move it away or choose another directory")]
     UnknownFile { path: PathBuf },
@@ -112,7 +106,6 @@ impl LogError {
             LogError::Io { source, .. } => source.kind(),
             LogError::Corrupt { .. }
             | LogError::Gap { .. }
-            | LogError::DevelopmentBuild { .. }
             | LogError::InvalidSegment { .. }
             | LogError::UnknownFile { .. } => io::ErrorKind::InvalidData,
             LogError::OutOfOrder { .. } | LogError::TooLarge { .. } => io::ErrorKind::InvalidInput,

@@ -20,8 +20,6 @@ use crate::disk::{Disk, DiskFile, OpenMode, parent};
 pub(super) const HEADER_BYTES: usize = 52;
 
 const MAGIC: [u8; 8] = *b"QUORLOG\n";
-/// Development builds, which numbered their formats independently, used this instead.
-const DEVELOPMENT_MAGIC: [u8; 8] = *b"QUORAOF\n";
 const VERSION: u32 = 1;
 const NO_PREVIOUS: u64 = u64::MAX;
 
@@ -149,11 +147,8 @@ impl Segment {
             .file
             .read_exact_at(&mut bytes, 0)
             .map_err(LogError::io("read the header of the segment", self.path()))?;
-        if bytes.starts_with(&DEVELOPMENT_MAGIC) {
-            return Err(LogError::DevelopmentBuild { path: self.path().to_owned() });
-        }
         let header = Header::decode(&bytes);
-        if header.is_ok() && bytes[8..12] != VERSION.to_le_bytes() {
+        if header.is_ok() && (bytes[..8] != MAGIC || bytes[8..12] != VERSION.to_le_bytes()) {
             let reason = "its format belongs to another version of this program";
             return Err(LogError::invalid_segment(self.path(), reason));
         }
@@ -204,14 +199,16 @@ impl Header {
         bytes
     }
 
+    /// The caller checks the magic number and the version of an intact header.
     fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, &'static str> {
         let read_u32 = |offset: usize| (&bytes[offset..]).get_u32_le();
         let read_u64 = |offset: usize| (&bytes[offset..]).get_u64_le();
-        if bytes[..8] != MAGIC {
-            return Err("it does not begin like a segment");
-        }
         if read_u32(48) != crc32c::crc32c(&bytes[..48]) {
-            return Err("the checksum of its header does not match");
+            return Err(if bytes[..8] == MAGIC {
+                "the checksum of its header does not match"
+            } else {
+                "it does not begin like a segment"
+            });
         }
         let previous = (read_u64(28) != NO_PREVIOUS).then(|| (read_u64(28), read_u64(36)));
         let (fsync_disabled, recycled) =

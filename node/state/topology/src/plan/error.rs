@@ -16,11 +16,6 @@ use crate::node::AddressError;
 pub enum PlanError {
     #[display("invalid plan JSON: {_0}")]
     Json(String),
-    #[display(
-        "the plan is from a development build; create a new cluster with this release, \
-         and copy the data with `cluster-cli import`"
-    )]
-    DevelopmentBuild,
     #[display("this release does not support plan format {_0}")]
     Format(u64),
     #[display("the plan is not sealed with this node's current key; fetch the key again")]

@@ -115,9 +115,9 @@ impl Plan {
         let invalid = |error| PlanError::Json(format!("{error}"));
         // The format decides which fields are known, so it is checked first.
         let fields: serde_json::Value = serde_json::from_slice(json).map_err(invalid)?;
-        if fields.get("nodes").is_some() && fields["format"] != Self::FORMAT {
-            let format = fields["format"].as_u64();
-            return Err(format.map_or(PlanError::DevelopmentBuild, PlanError::Format));
+        if let Some(format) = fields["format"].as_u64().filter(|it| *it != u64::from(Self::FORMAT))
+        {
+            return Err(PlanError::Format(format));
         }
         let plan: Self = serde_json::from_slice(json).map_err(invalid)?;
         plan.validate()?;

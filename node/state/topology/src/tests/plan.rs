@@ -236,7 +236,7 @@ fn only_recipient_can_open_sealed_plan() {
 
 #[test]
 fn plan_of_another_format_is_rejected() {
-    for (field, expected) in [("", "development build"), (r#""format":2,"#, "plan format 2")] {
+    for (field, expected) in [("", "missing field `format`"), (r#""format":2,"#, "plan format 2")] {
         let json = super::nine_node_plan().to_json().replace(r#""format":1,"#, field);
         let error = Plan::from_json(json.as_bytes()).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");

@@ -38,10 +38,8 @@ const REMOVAL_INCOMPLETE: CommandError = CommandError::fixed(
     "TRYAGAIN the cluster has not finished removing this node, or is not responding; if the \
      cluster secret was rotated, stop this node and empty its data directory",
 );
-const INVALID_KEY: CommandError = CommandError::fixed(
-    "ERR Invalid key: expected the reply of CLUSTER PLANKEY. A development build cannot join; \
-     copy its data with cluster-cli import",
-);
+const INVALID_KEY: CommandError =
+    CommandError::fixed("ERR Invalid key: expected the reply of CLUSTER PLANKEY");
 const NOT_EMPTY: CommandError =
     CommandError::fixed("ERR this node holds keys, but only an empty node can join: use FLUSHALL");
 const ALREADY_IN_CLUSTER: CommandError = CommandError::fixed(
