@@ -1,7 +1,8 @@
 //! The files that earlier releases have written load with the same contents, or are refused
 //! unchanged.
 //!
-//! `tests/fixtures/releases/generate` adds those of a release.
+//! `tests/fixtures/releases/generate` adds those of a release. `0.1.0-rc.1/finalized` is that
+//! release's `data` after `CLUSTER FINALIZE` on 0.1.0-rc.2. All entries of its shard have version 1.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -96,14 +97,11 @@ fn assert_repair_is_refused(dir: &Path, reason: &str) {
 #[test]
 fn data_directory_is_replayed_and_keeps_its_version() {
     for release in releases() {
-        let mut node = Node::prepare(&[], ARGUMENTS);
-        copy_dir(&release.join("data"), &node.data_dir());
+        let data = release.join(if release.ends_with("0.1.0-rc.1") { "finalized" } else { "data" });
+        let mut node = node_with(&data);
         node.restart();
         assert_contents(&node, &release.join("data.digest"));
-        assert_eq!(
-            read_line(&node.data_dir().join("node.id")),
-            read_line(&release.join("data/node.id"))
-        );
+        assert_eq!(read_line(&node.data_dir().join("node.id")), read_line(&data.join("node.id")));
     }
 }
 
@@ -121,6 +119,20 @@ fn archive_is_replayed() {
         let node = restore(&release, &["--archive", archive.to_str().unwrap(), "--until", &until]);
         assert_contents(&node, &release.join("data.digest"));
     }
+}
+
+#[test]
+fn data_directory_of_version_1_is_refused() {
+    let advice = "start 0.1.0-rc.2 on all nodes and run `cluster-cli upgrade finalize`";
+    let mut node = node_with(&Path::new(FIXTURES).join("0.1.0-rc.1/data"));
+    assert_start_is_refused(&mut node, advice);
+    assert_repair_is_refused(&node.data_dir(), advice);
+
+    // A finalization has prepared the node, and a crash has torn the end of its metadata.
+    edit(&node.data_dir().join("node.id"), "format 1", "format 2");
+    let meta = node.data_dir().join("meta/meta.log");
+    fs::write(&meta, [fs::read(&meta).unwrap(), b"torn".to_vec()].concat()).unwrap();
+    assert_start_is_refused(&mut node, advice);
 }
 
 #[test]
@@ -146,18 +158,4 @@ fn backup_of_an_unknown_format_is_refused() {
         assert_refused(&dir, reason, || cli(&["restore", "--yes", path, &address]));
         assert_refused(&dir, reason, || cli(&["backup", "verify", path]));
     }
-}
-
-#[test]
-fn finalize_forgets_the_requests_that_needed_colocation() {
-    let mut node = Node::prepare(&[], ARGUMENTS);
-    node.enable_standalone_port();
-    copy_dir(&Path::new(FIXTURES).join("0.1.0-rc.1/data"), &node.data_dir());
-    node.restart();
-    wait_for_reply(&node, "DEL none", "0");
-    assert_eq!(query_text(node.standalone_address(), "MSET a 1 b 1"), "OK");
-    let is_reported = || query_text(node.address(), "CLUSTER HEALTH").contains("mset");
-    assert!(is_reported());
-    query_text(node.address(), "CLUSTER FINALIZE");
-    wait::until("the request is no longer reported", || (!is_reported()).then_some(()));
 }

@@ -71,8 +71,7 @@ pub struct RemoteSnapshot {
     /// The cluster ID.
     cluster_id: String,
     config: ClusterConfig,
-    /// Absent before cluster version 2.
-    transaction_parts: Option<i64>,
+    transaction_parts: i64,
     /// The snapshot's manifest entry.
     pub file: ShardFile,
 }
@@ -234,7 +233,7 @@ async fn try_backup(
     // A partial backup can tear the transactions of its unavailable shards in any case.
     for snapshot in snapshots.iter().filter(|_| unconfirmed.is_empty()) {
         let expected = part_counts.remove(&snapshot.file.shard).transpose()?;
-        if expected.is_some_and(|it| it.as_integer() != snapshot.transaction_parts) {
+        if expected.is_some_and(|it| it.as_integer() != Some(snapshot.transaction_parts)) {
             return Err(CliError::unfinished(format!(
                 "transactions across shards resumed before {} began its snapshot",
                 snapshot.file.node
@@ -309,8 +308,7 @@ async fn pause_transactions(
         let mut leader = Connection::open(&leader_of(shard)?.endpoint(), connector).await?;
         leader.call(&["CLUSTER", "BACKUPPAUSE", &pause_ms]).await
     };
-    let is_needed = shards.len() > 1 && status.cluster_version() >= Some(TRANSACTIONS);
-    let counts = join_all(shards.iter().filter(|_| is_needed).map(pause)).await;
+    let counts = join_all(shards.iter().filter(|_| shards.len() > 1).map(pause)).await;
     shards.iter().map(|shard| shard.id.clone()).zip(counts).collect()
 }
 
@@ -390,7 +388,7 @@ pub async fn take_snapshot(
         .filter(|member| member.role == Role::Follower && status.report(&member.id).is_some());
     let mut last_error = None;
     for member in followers.chain([leader]) {
-        match take_snapshot_on(status, &member.endpoint(), shard, offset, connector).await {
+        match take_snapshot_on(&member.endpoint(), shard, offset, connector).await {
             Ok(snapshot) => return Ok(RemoteSnapshot { config, ..snapshot }),
             Err(error) => last_error = Some(error),
         }
@@ -412,7 +410,7 @@ async fn take_stale_snapshot(
         shard.members.iter().filter(|member| status.report(&member.id).is_some()).collect();
     members.sort_by_key(|member| Reverse(applied_index(member)));
     for member in members {
-        match take_snapshot_on(status, &member.endpoint(), shard, 0, connector).await {
+        match take_snapshot_on(&member.endpoint(), shard, 0, connector).await {
             Ok(snapshot) if snapshot.file.shard == shard.id => return Some(snapshot),
             Ok(_) | Err(_) => {}
         }
@@ -422,19 +420,13 @@ async fn take_stale_snapshot(
 
 /// Takes a snapshot on one node, at or after the log offset `offset`.
 async fn take_snapshot_on(
-    status: &ClusterStatus,
     address: &Endpoint,
     shard: &Shard,
     offset: i64,
     connector: &Connector,
 ) -> CliResult<RemoteSnapshot> {
     let mut node = Connection::open(address, connector).await?;
-    let offset = offset.to_string();
-    // Nodes that support only the first version reject this argument.
-    let version =
-        (status.cluster_version() >= Some(TRANSACTIONS)).then(|| TRANSACTIONS.to_string());
-    let mut command = vec!["CLUSTER", "BACKUP", &offset];
-    command.extend(version.as_deref());
+    let command = ["CLUSTER", "BACKUP", &offset.to_string(), &TRANSACTIONS.to_string()];
     let reply = node.call_with_timeout(&command, SNAPSHOT_TIMEOUT).await?;
     let parse = |reply: &Reply| {
         let number = |name| reply.field(name)?.text()?.parse::<u64>().ok();
@@ -451,12 +443,11 @@ async fn take_snapshot_on(
             bytes: number("bytes")?,
             crc64: text("crc64")?,
         };
-        Some((text("cluster")?, file))
+        Some((text("cluster")?, reply.field("transaction-parts")?.as_integer()?, file))
     };
-    let (cluster_id, file) = parse(&reply).ok_or_else(|| {
+    let (cluster_id, transaction_parts, file) = parse(&reply).ok_or_else(|| {
         CliError::aborted(format!("{address} sent a malformed reply to CLUSTER BACKUP"))
     })?;
-    let transaction_parts = reply.field("transaction-parts").and_then(Reply::as_integer);
     Ok(RemoteSnapshot {
         connection: node,
         cluster_id,

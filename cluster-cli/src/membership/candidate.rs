@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use quoris_topology::{Address as TopologyAddress, NodeId};
-use quoris_types::version::FIRST;
+use quoris_types::version::{FIRST, check_oldest};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     address::Address,
     connect::{
         Connection, Connector, ReplyExt,
-        diagnostics::{ClusterStatus, Fields, info_number, key_count, parse_info},
+        diagnostics::{Fields, info_number, key_count, parse_info},
     },
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
@@ -201,14 +201,17 @@ impl NewNode {
         self.join_state == JoinState::Joined || self.view.members().count() > 1
     }
 
-    /// Fails if the node's release is too old to join the cluster.
-    pub fn require_version_of(&self, cluster: &ClusterStatus) -> CliResult {
-        match cluster.cluster_version() {
-            Some(version) if version > self.candidate.supported_version => Err(CliError::aborted(
-                format!("{} does not support cluster version {version}; upgrade it", self.address),
-            )),
-            _ => Ok(()),
+    /// Fails if the cluster's version is too old for this release, or too new for the node's.
+    pub fn require_version(&self, cluster_version: Option<u32>) -> CliResult {
+        let Some(version) = cluster_version else { return Ok(()) };
+        check_oldest(version).map_err(CliError::aborted)?;
+        if version > self.candidate.supported_version {
+            return Err(CliError::aborted(format!(
+                "{} does not support cluster version {version}; upgrade it",
+                self.address
+            )));
         }
+        Ok(())
     }
 
     /// An item for [`require_same_persistence`].

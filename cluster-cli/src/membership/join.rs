@@ -57,7 +57,7 @@ pub async fn require_fit_for_shard(
         return Ok(());
     }
     let status = client.cluster_status().await?;
-    node.require_version_of(&status)?;
+    node.require_version(status.cluster_version())?;
     let members = shard.members.iter().filter_map(|member| {
         Some((member.address.to_string(), persistence_of(&status.report(&member.id)?.server_info)))
     });

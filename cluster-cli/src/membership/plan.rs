@@ -7,6 +7,7 @@ use quoris_topology::{
     Address as TopologyAddress, ClusterId, NodeId, Plan, PlanError, PlanOptions, PlanWarning,
     Secret, ShardId,
 };
+use quoris_types::version::OLDEST;
 
 use crate::{
     address::Address,
@@ -33,6 +34,14 @@ pub fn build(candidates: &[Candidate], replicas: usize) -> CliResult<Plan> {
             "--replicas must be 0, 2 or 4: a shard needs an odd number of nodes (1, 3 or 5) \
              for its quorum",
         ));
+    }
+    if let Some(Candidate { address, .. }) =
+        candidates.iter().find(|it| it.supported_version < OLDEST)
+    {
+        return Err(CliError::aborted(format!(
+            "{}:{} does not support cluster version {OLDEST}; upgrade it",
+            address.host, address.port
+        )));
     }
     let nodes = candidates.iter().map(|candidate| (candidate.id, candidate.address.clone()));
     let mut shard_ids = (0..candidates.len())
@@ -120,6 +129,9 @@ mod tests {
         let mut nodes = candidates(3);
         nodes[1].supported_version = 2;
         assert_eq!(build(&nodes, 2).unwrap().cluster_version, 2);
+        nodes[1].supported_version = 1;
+        let error = build(&nodes, 2).unwrap_err().to_string();
+        assert!(error.contains(":7001 does not support cluster version 2"), "{error}");
     }
 
     #[test]

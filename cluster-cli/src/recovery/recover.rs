@@ -298,8 +298,12 @@ async fn inspect_new_shard(
         1 | 3 | 5 => return Err(CliError::aborted("--new-shard was given, but no shard is lost")),
         _ => return Err(CliError::aborted("a shard must have 1, 3 or 5 nodes")),
     }
-    let view = Connection::open(&args.nodes[0], connector).await?.view().await?;
+    let mut survivor = Connection::open(&args.nodes[0], connector).await?;
+    let view = survivor.view().await?;
     let nodes = inspect_joining(&args.new_shard, connector, &view).await?;
+    let info = diagnostics::parse_info(&survivor.call(&["INFO", "cluster"]).await?);
+    let version = diagnostics::info_number(&info, "quoris_cluster_version");
+    nodes.iter().try_for_each(|node| node.require_version(version))?;
     require_same_persistence(nodes.iter().map(NewNode::address_and_persistence))?;
     let owns_slots =
         |node: &&NewNode| view.shard_of(&node.id()).is_some_and(|shard| !shard.slots.is_empty());

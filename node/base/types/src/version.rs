@@ -3,11 +3,42 @@
 //!
 //! To add a version, declare a constant here that names the new behavior, and raise [`NEWEST`] to it.
 
+use core::fmt;
+
 /// The version of the first release.
 pub const FIRST: u32 = 1;
 
 /// Transactions across shards, and scripts whose declared keys have different slots.
 pub const TRANSACTIONS: u32 = 2;
 
-/// The newest version that this release supports. It also supports all earlier ones.
+/// The oldest version of a cluster in which this release runs. Log entries, snapshots, backups and
+/// archives stay readable from [`FIRST`] on.
+pub const OLDEST: u32 = TRANSACTIONS;
+
+/// The newest version that this release supports.
 pub const NEWEST: u32 = TRANSACTIONS;
+
+/// The error for a cluster whose version is below [`OLDEST`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TooOld(u32);
+
+/// Checks that this release can run in a cluster of `version`.
+///
+/// # Errors
+/// Fails below [`OLDEST`].
+pub fn check_oldest(version: u32) -> Result<(), TooOld> {
+    if version < OLDEST { Err(TooOld(version)) } else { Ok(()) }
+}
+
+impl fmt::Display for TooOld {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "cluster version {} is no longer supported; start 0.1.0-rc.2 on all nodes and run \
+             `cluster-cli upgrade finalize` first",
+            self.0
+        )
+    }
+}
+
+impl core::error::Error for TooOld {}

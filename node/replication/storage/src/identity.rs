@@ -10,16 +10,25 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quoris_types::version::{NEWEST, TooOld, check_oldest};
+
 use crate::disk::{Disk, DiskLock, read_file, replace_file};
 use crate::watermark::GroupWatermark;
 
 const ID_FILE: &str = "node.id";
 const VERSION_PREFIX: &str = "format ";
 const LOCK_FILE: &str = "lock";
+pub(crate) const META_DIR: &str = "meta";
 
 /// Files and directories that only a node with an id creates. `meta` must come first.
-const DATA_ENTRIES: [&str; 6] =
-    ["meta", "aof", "snapshots", "bootstrap.json", GroupWatermark::SHARD, GroupWatermark::TOPOLOGY];
+const DATA_ENTRIES: [&str; 6] = [
+    META_DIR,
+    "aof",
+    "snapshots",
+    "bootstrap.json",
+    GroupWatermark::SHARD,
+    GroupWatermark::TOPOLOGY,
+];
 
 /// Why a data directory was refused.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +52,8 @@ pub enum IdentityError {
          {supported}; start the release that wrote it, or a newer one"
     )]
     NewerVersion { path: PathBuf, version: u32, supported: u32 },
+    #[error("{path}: {source}. Nothing was changed")]
+    OlderVersion { path: PathBuf, source: TooOld },
     #[error(
         "{path}: there is data but no {ID_FILE} beside it; restore {ID_FILE} from a backup or choose an empty directory"
     )]
@@ -74,7 +85,7 @@ impl DataDir {
         dir: &Path,
         new_id: [u8; 20],
     ) -> Result<DataDir, IdentityError> {
-        Self::open_as_release(disk, dir, new_id, quoris_types::version::NEWEST)
+        Self::open_as_release(disk, dir, new_id, NEWEST)
     }
 
     /// Like [`DataDir::open`], for a release that supports the cluster versions up to
@@ -222,7 +233,7 @@ impl DataDir {
 
     /// The directory of the metadata store.
     pub fn meta_dir(&self) -> PathBuf {
-        self.path.join("meta")
+        self.path.join(META_DIR)
     }
 
     pub fn snapshots_dir(&self) -> PathBuf {
@@ -251,7 +262,8 @@ fn check_version(path: &Path, version: u32, supported: u32) -> Result<(), Identi
     if version > supported {
         return Err(IdentityError::NewerVersion { path: path.to_owned(), version, supported });
     }
-    Ok(())
+    check_oldest(version)
+        .map_err(|source| IdentityError::OlderVersion { path: path.to_owned(), source })
 }
 
 fn write_id(disk: &dyn Disk, path: &Path, id: &str, version: u32) -> Result<(), IdentityError> {

@@ -4,8 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quoris_storage::{DataDir, Disk, IdentityError, MemoryDisk, OpenMode, RealDisk};
+use quoris_types::version::NEWEST as OLD;
 
 const ID: [u8; 20] = [0xab; 20];
+const NEW: u32 = OLD + 1;
 
 fn on_both_disks(test: impl Fn(&Arc<dyn Disk>, &Path)) {
     test(&(Arc::new(MemoryDisk::new()) as Arc<dyn Disk>), Path::new("/data"));
@@ -92,7 +94,11 @@ fn a_new_identity_survives_a_crash() {
 
 #[test]
 fn directory_of_another_format_is_refused_unchanged() {
-    for (format, advice) in [("", "a known format"), ("format 999\n", "release that wrote it")] {
+    for (format, advice) in [
+        ("", "a known format"),
+        ("format 1\n", "start 0.1.0-rc.2"),
+        ("format 999\n", "release that wrote it"),
+    ] {
         on_both_disks(|disk, dir| {
             disk.create_dir_all(dir).unwrap();
             write(disk, &dir.join("node.id"), format!("{}\n{format}", "ab".repeat(20)).as_bytes());
@@ -107,12 +113,15 @@ fn directory_of_another_format_is_refused_unchanged() {
 fn older_release_opens_the_directory_until_its_version_is_raised() {
     let memory = MemoryDisk::new();
     let open = |release| DataDir::open_as_release(&memory.mount(), Path::new("/data"), ID, release);
-    for release in [1, 2, 1] {
-        assert_eq!(open(release).unwrap().version(), 1);
+    for release in [OLD, NEW, OLD] {
+        assert_eq!(open(release).unwrap().version(), OLD);
     }
-    assert!(open(1).unwrap().set_version(&memory, 2).is_err());
-    open(2).unwrap().set_version(&memory, 2).unwrap();
+    assert!(open(OLD).unwrap().set_version(&memory, NEW).is_err());
+    open(NEW).unwrap().set_version(&memory, NEW).unwrap();
     memory.crash(1);
-    open(2).unwrap().replace_node_id(&memory, [1; 20]).unwrap();
-    assert!(matches!(open(1), Err(IdentityError::NewerVersion { version: 2, supported: 1, .. })));
+    open(NEW).unwrap().replace_node_id(&memory, [1; 20]).unwrap();
+    assert!(matches!(
+        open(OLD),
+        Err(IdentityError::NewerVersion { version: NEW, supported: OLD, .. })
+    ));
 }

@@ -1,8 +1,13 @@
 //! Upgrades to a next cluster version, which changes no behavior.
 
-use quoris_shard::testing;
-use quoris_types::version::NEWEST as OLD;
+use std::io::Write as _;
+use std::net::TcpListener;
 
+use quoris_shard::testing;
+use quoris_tests::ports::free_port;
+use quoris_types::version::{FIRST, NEWEST as OLD};
+
+use crate::cluster::connection::Connection;
 use crate::cluster::node::Machine;
 use crate::cluster::{TestCluster, bootstrap_plan, wait_until};
 
@@ -96,6 +101,44 @@ fn old_release_cannot_join() {
     plan.cluster_version = NEW;
     let reply = old.query(&["CLUSTER", "FORM", &plan.to_json()]);
     assert!(reply.contains("this node supports only"), "{reply}");
+}
+
+#[test]
+fn plan_of_the_first_version_is_refused() {
+    let machines = [Machine::start(1, &[])];
+    let mut plan = bootstrap_plan(&machines, 0, 1);
+    plan.cluster_version = FIRST;
+    let reply = machines[0].query(&["CLUSTER", "FORM", &plan.to_json()]);
+    assert!(reply.contains("start 0.1.0-rc.2"), "{reply}");
+}
+
+/// An invitation would add the node to the topology, where it would prevent the finalization.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the thread is the member of the other cluster")]
+fn node_does_not_ask_a_cluster_of_the_first_version_for_an_invitation() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
+    let member = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        stream.write_all(b"$26\r\nquoris_cluster_version:1\r\n\r\n").unwrap();
+        std::io::read_to_string(stream).unwrap()
+    });
+    let reply = Machine::start(1, &[]).query(&["CLUSTER", "MEET", "127.0.0.1", &port]);
+    assert!(reply.contains("start 0.1.0-rc.2"), "{reply}");
+    assert!(!member.join().unwrap().contains("INVITE"));
+}
+
+#[test]
+fn finalize_forgets_the_requests_that_needed_colocation() {
+    let port = free_port();
+    let mut machine = Machine::start(1, &["--standalone-port", &port.to_string()]);
+    install(&mut machine, NEW);
+    let mut client = Connection::connect(port).expect("the node listens");
+    assert_eq!(client.query(&["SORT", "list", "BY", "weight:*"]), "[]");
+    let is_reported = || machine.query(&["CLUSTER", "HEALTH"]).contains("sort");
+    assert!(is_reported());
+    finalize_until(&machine, &format!("to {NEW}]"));
+    assert!(!is_reported());
 }
 
 #[test]

@@ -54,7 +54,8 @@ impl Environment for Node {
         let target = Target { shard: self.shard_of(command, db).unwrap(), needs_ownership: false };
         let split = match &*words(command)[0] {
             "flushdb" => Some(Split::by_slot(ShardMerge::AllSucceeded, None, 0)),
-            name => Split::by_key(name, &Args::new(command, &parse_spans(command))),
+            "keys" => Some(Split::by_slot(ShardMerge::Concatenate, None, 0)),
+            _ => None,
         };
         split.map_or(Route::Shard(target), |split| Route::Split(Box::new(split)))
     }
@@ -63,9 +64,6 @@ impl Environment for Node {
         self.topology.shard_of(Slot::of_key(words(command)[1].as_bytes())).map(|shard| shard.id)
     }
 
-    fn has_transactions(&self) -> bool {
-        false
-    }
     fn cross_slot_error(&self, _: &[u8], _: u16) -> CommandError {
         unreachable!()
     }
@@ -73,7 +71,7 @@ impl Environment for Node {
         unreachable!()
     }
     fn transaction_options(&self, _: bool) -> Options {
-        unreachable!()
+        Options::default()
     }
 
     fn denial(&self, command: &[u8]) -> Option<CommandError> {
@@ -126,7 +124,7 @@ impl Leader {
             self.log.push(words.join(" "));
             replies.push(match (&*words[0], &words[1]) {
                 ("SELECT", _) => continue,
-                ("mget", key) => format!("*1\r\n+{key}\r\n"),
+                ("keys", key) => format!("*1\r\n+{key}\r\n"),
                 ("large", size) => format!("${size}\r\n{}\r\n", "v".repeat(size.parse().unwrap())),
                 (_, key) => format!("+{key}\r\n"),
             });
@@ -428,12 +426,12 @@ fn large_request_that_a_change_of_users_overtakes_does_not_run() {
 #[test]
 fn parts_travel_together_and_are_settled_separately() {
     let mut cluster = Cluster::new(3);
-    cluster.send(1, "mget a b c");
+    cluster.send(1, "keys k");
     cluster.round_trips(1);
-    assert_eq!(cluster.output(1), "*3+a+b+c");
+    assert_eq!(cluster.output(1), "*3+k+k+k");
 
-    for (failures, expected) in [([1, 2], "*3+a+b+c"), ([1, 1], "LeadersFailed")] {
-        cluster.send(1, "mget a b c");
+    for (failures, expected) in [([1, 2], "*3+k+k+k"), ([1, 1], "LeadersFailed")] {
+        cluster.send(1, "keys k");
         cluster.deliver_requests(0);
         cluster.crash(0);
         cluster.elect(0);
@@ -468,12 +466,12 @@ fn split_write_times_out_only_after_its_other_parts_have_ended() {
 #[test]
 fn invalidation_follows_the_replies_that_wait_for_another_shard() {
     let mut cluster = Cluster::new(3);
-    cluster.send(1, "mget b c");
+    cluster.send(1, "keys k");
     cluster.deliver_requests(0);
     cluster.invalidate(0);
     cluster.deliver_responses(0);
     cluster.round_trips(1);
-    assert_eq!(cluster.output(1), "*2+b+c invalidate");
+    assert_eq!(cluster.output(1), "*3+k+k+k invalidate");
 }
 
 #[test]

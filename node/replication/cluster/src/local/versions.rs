@@ -1,13 +1,14 @@
 //! This node's three [cluster versions](quoris_types::version).
 //!
 //! ```text
-//! active  <=  directory  <=  supported
+//! OLDEST  <=  active  <=  directory  <=  supported
 //! ```
 //!
 //! The *active* version is that of the local topology, and gates new behavior. The *directory*
 //! version is what a release must support to start on this data directory. The *supported* version
 //! is the newest that the running release knows. Only [`finalize`](crate::operations::finalize) raises the
-//! first two.
+//! first two. A node neither starts nor joins below [`OLDEST`](quoris_types::version::OLDEST), so the
+//! features up to that version need no check.
 
 use std::cell::Cell;
 use std::rc::Rc;

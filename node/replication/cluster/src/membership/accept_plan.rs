@@ -7,7 +7,7 @@
 use quoris_env::event_log::Event;
 use quoris_topology::{ClusterId, NodeId, Plan};
 use quoris_types::ReplyCode;
-use quoris_types::version::FIRST;
+use quoris_types::version::{TooOld, check_oldest};
 
 use super::Membership;
 use crate::local::bootstrap_config::{self, BootstrapConfigError};
@@ -40,8 +40,10 @@ pub enum PlanRejection {
          plan"
     )]
     OtherCluster(ClusterId),
-    #[error("the cluster has version {version}, but this node supports only 1 to {supported}")]
+    #[error("the cluster has version {version}, but this node supports only up to {supported}")]
     UnsupportedVersion { version: u32, supported: u32 },
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
 }
 
 /// The error returned when a plan could not be stored.
@@ -65,7 +67,8 @@ impl Membership {
             return Err(PlanRejection::NotInPlan(me));
         }
         let (version, supported) = (plan.cluster_version, self.supported_version);
-        if !(FIRST..=supported).contains(&version) {
+        check_oldest(version)?;
+        if version > supported {
             return Err(PlanRejection::UnsupportedVersion { version, supported });
         }
         let secret = plan.secret.as_ref();

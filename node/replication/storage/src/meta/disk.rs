@@ -255,6 +255,21 @@ impl Inner {
 }
 
 impl State {
+    /// The state before [`replay`].
+    fn new(file: Box<dyn DiskFile>) -> io::Result<State> {
+        Ok(State {
+            len: file.len()?,
+            file: Arc::from(file),
+            pairs: BTreeMap::new(),
+            live_bytes: MAGIC.len() as u64,
+            change_count: 0,
+            synced_count: 0,
+            compact_min_len: compact::FILE_BYTES_MIN,
+            compaction_backlog: None,
+            failure: None,
+        })
+    }
+
     fn apply(&mut self, op: u8, key: &[u8], value: &[u8]) {
         let frame_bytes = |value: &[u8]| (frame::HEADER_BYTES + 5 + key.len() + value.len()) as u64;
         let old = if op == PUT {
@@ -272,21 +287,14 @@ fn open_state(disk: &dyn Disk, path: &Path) -> io::Result<Result<State, MetaErro
     if !disk.exists(path)? {
         replace_file(disk, path, &MAGIC)?;
     }
-    let file = disk.open(path, OpenMode::ReadWrite)?;
-    let len = file.len()?;
-    let mut state = State {
-        file: Arc::from(file),
-        len,
-        pairs: BTreeMap::new(),
-        live_bytes: MAGIC.len() as u64,
-        change_count: 0,
-        synced_count: 0,
-        compact_min_len: compact::FILE_BYTES_MIN,
-        compaction_backlog: None,
-        failure: None,
-    };
+    let mut state = State::new(disk.open(path, OpenMode::ReadWrite)?)?;
+    let file_len = state.len;
     if let Err(error) = replay(&mut state, path)? {
         return Ok(Err(error));
+    }
+    if state.len < file_len {
+        tracing::warn!(offset = state.len, "truncating a torn tail of the metadata file");
+        state.file.set_len(state.len)?;
     }
     rewrite_in_place(state.file.as_ref(), 0..state.len)?;
     state.file.sync_data()?;
@@ -294,7 +302,15 @@ fn open_state(disk: &dyn Disk, path: &Path) -> io::Result<Result<State, MetaErro
     Ok(Ok(state))
 }
 
-/// Replays all frames and truncates a torn tail. The inner error describes corruption.
+/// Reads the value of `key` from the file at `path`, which it does not modify.
+pub(super) fn read_value(disk: &dyn Disk, path: &Path, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    let mut state = State::new(disk.open(path, OpenMode::Read)?)?;
+    replay(&mut state, path)??;
+    Ok(state.pairs.remove(key))
+}
+
+/// Replays all frames, and excludes a torn tail from the length. The inner error describes
+/// corruption.
 fn replay(state: &mut State, path: &Path) -> io::Result<Result<(), MetaError>> {
     let corrupt = |detail| Ok(Err(MetaError::Corrupt { path: path.to_owned(), detail }));
     let mut magic = [0; MAGIC.len()];
@@ -324,12 +340,7 @@ fn replay(state: &mut State, path: &Path) -> io::Result<Result<(), MetaError>> {
             }
         }
     }
-    let valid_len = reader.offset();
-    if valid_len < state.len {
-        tracing::warn!(offset = valid_len, "truncating a torn tail of the metadata file");
-        state.file.set_len(valid_len)?;
-        state.len = valid_len;
-    }
+    state.len = reader.offset();
     Ok(Ok(()))
 }
 

@@ -3,7 +3,7 @@
 //! The parts of a *round* are sent in parallel. What a shard has not executed is left to the next round,
 //! which uses the topology at that time, so a migration neither skips nor repeats a key.
 //!
-//! The size of the reply to `MGET` or `KEYS` can be estimated only from its first parts. While memory
+//! The size of the reply to `KEYS` can be estimated only from its first parts. While memory
 //! is short, a large one then needs a reservation. If none is available, the command discards its
 //! parts, waits for one, and starts again. Commands that wait thus hold no memory, and cannot deadlock.
 
@@ -65,8 +65,6 @@ enum Merge {
     /// They are equal.
     Last,
     Sum(i64),
-    /// The elements of the reply, by key.
-    ByKey(Vec<Vec<u8>>),
     /// The number of elements so far, and their encodings.
     Concatenate(usize, Vec<u8>),
     /// The elements are 0 or 1, and the result is their conjunction.
@@ -90,17 +88,10 @@ pub struct Split {
 }
 
 impl Split {
-    /// Splits `WATCH`, or a read of a cluster that has no transactions across shards yet. Returns
-    /// `None` for other commands.
-    pub fn by_key(name: &str, args: &Args<'_>) -> Option<Self> {
-        let merge = match name {
-            "watch" => Merge::Last,
-            "mget" => Merge::ByKey(vec![Vec::new(); args.len() - 1]),
-            "exists" | "touch" => Merge::Sum(0),
-            _ => return None,
-        };
+    /// Splits a command whose arguments are keys and whose parts have equal replies: `WATCH`.
+    pub fn by_key(args: &Args<'_>) -> Self {
         let remaining = (1..args.len()).collect();
-        Some(Split::new(Coverage::Keys { remaining, parts: Parts::new() }, merge))
+        Split::new(Coverage::Keys { remaining, parts: Parts::new() }, Merge::Last)
     }
 
     /// Splits a command for the owners of all slots. `RANDOMKEY` starts at a slot that depends on
@@ -163,34 +154,22 @@ impl Split {
     /// Estimates the size of an incomplete reply, if a part has arrived since the last call.
     pub(super) fn take_estimate(&mut self) -> Option<usize> {
         let has_grown = std::mem::replace(&mut self.estimated_at, self.bytes) < self.bytes;
-        let (total, remaining) = match (&self.merge, &self.coverage) {
+        let remaining = match (&self.merge, &self.coverage) {
             _ if self.is_final || !has_grown => return None,
-            (Merge::ByKey(values), Coverage::Keys { remaining, .. }) => {
-                (values.len(), remaining.len())
-            }
-            (Merge::Concatenate(..), Coverage::Slots { remaining, .. }) => {
-                (SLOT_COUNT, remaining.len())
-            }
+            (Merge::Concatenate(..), Coverage::Slots { remaining, .. }) => remaining.len(),
             _ => return None,
         };
-        (remaining > 0).then(|| self.bytes * total / (total - remaining).max(1))
+        (remaining > 0).then(|| self.bytes * SLOT_COUNT / (SLOT_COUNT - remaining).max(1))
     }
 
     /// Discards the parts of a read that has an [estimate](Split::take_estimate), and those in flight.
     pub(super) fn restart(&mut self) {
         self.bytes = 0;
         self.merge.reset();
-        match (&mut self.merge, &mut self.coverage) {
-            (Merge::ByKey(values), Coverage::Keys { remaining, parts, .. }) => {
-                values.fill_with(Vec::new);
-                parts.clear();
-                *remaining = (1..=values.len()).collect();
-            }
-            (_, Coverage::Slots { remaining, parts, .. }) => {
-                (*remaining, *parts) = (SlotSet::all(), Parts::new())
-            }
-            _ => unreachable!("only MGET and KEYS reserve memory"),
-        }
+        let Coverage::Slots { remaining, parts, .. } = &mut self.coverage else {
+            unreachable!("only KEYS reserves memory")
+        };
+        (*remaining, *parts) = (SlotSet::all(), Parts::new());
     }
 
     /// Chooses the next round of the command `args` in database `db`.
@@ -259,7 +238,7 @@ impl Split {
 
     /// Records a shard's reply, unless its part has been discarded.
     pub(super) fn on_reply(&mut self, shard: ShardId, reply: &[u8]) {
-        let (mut keys, is_error) = (Vec::new(), matches!(reply, [b'-' | b'!', ..]));
+        let is_error = matches!(reply, [b'-' | b'!', ..]);
         if self.is_final || is_error && self.skip(shard) {
             return;
         }
@@ -267,7 +246,6 @@ impl Split {
             Coverage::Keys { remaining, parts, .. } => {
                 let Some(part) = parts.remove(&Some(shard)) else { return };
                 remaining.retain(|index| part.binary_search(index).is_err());
-                keys = part;
             }
             Coverage::Slots { remaining, parts, .. } => {
                 let Some(part) = parts.remove(&Some(shard)) else { return };
@@ -282,7 +260,7 @@ impl Split {
             Merge::FirstNotNull => !matches!(reply, b"$-1\r\n" | b"_\r\n"),
             _ => is_error || matches!(self.coverage, Coverage::Cursor { .. }),
         };
-        if self.is_final || !matches!(self.merge, Merge::ByKey(_) | Merge::Concatenate(..)) {
+        if self.is_final || !matches!(self.merge, Merge::Concatenate(..)) {
             self.reply = reply.to_vec();
         }
         if self.is_final {
@@ -290,11 +268,6 @@ impl Split {
         }
         match &mut self.merge {
             Merge::Sum(sum) => *sum += integer(reply).unwrap_or(0),
-            Merge::ByKey(values) => {
-                keys.iter()
-                    .zip(elements(reply))
-                    .for_each(|(index, it)| values[index - 1] = it.to_vec());
-            }
             Merge::Concatenate(count, bytes) => elements(reply).for_each(|element| {
                 *count += 1;
                 bytes.extend_from_slice(element);
@@ -317,10 +290,6 @@ impl Split {
         match &self.merge {
             Merge::Last | Merge::FirstNotNull | Merge::FirstSuccess => reply.raw(&self.reply),
             Merge::Sum(sum) => reply.integer(*sum),
-            Merge::ByKey(values) => {
-                reply.array(values.len());
-                values.iter().for_each(|value| reply.raw(value));
-            }
             Merge::Concatenate(count, bytes) => {
                 reply.array(*count);
                 reply.raw(bytes);

@@ -15,7 +15,6 @@ use quoris_topology::format::Liveness;
 use quoris_topology::{ShardId, Topology};
 use quoris_transactions::coordinator::{Options, Refusal, Request};
 use quoris_types::colocation::Colocation;
-use quoris_types::version;
 use tokio::time::Instant;
 
 use crate::clients::OUTPUT_PAUSE_BYTES;
@@ -72,10 +71,6 @@ impl Environment for ClientView<'_> {
         self.gateway.check_membership().err()
     }
 
-    fn has_transactions(&self) -> bool {
-        self.gateway.has_transactions()
-    }
-
     fn route(&self, forwarder: &Forwarder, commands: &[u8], db: u16, watched: &[ShardId]) -> Route {
         let (gateway, topology) = (self.gateway, self.topology());
         let mut extent = Extent::of(gateway, commands, db, &topology);
@@ -97,9 +92,9 @@ impl Environment for ClientView<'_> {
         let Some(shard) = is_free.then(|| watched[0]).or_else(|| extent.shard(gateway)) else {
             return Route::Refused(Route::unassigned());
         };
-        if !extent.is_distributed(gateway) && watched.iter().all(|it| *it == shard) {
+        if !extent.is_distributed() && watched.iter().all(|it| *it == shard) {
             Route::Shard(Target { shard, needs_ownership: extent.needs_ownership })
-        } else if gateway.has_transactions() && !extent.has_all_slots {
+        } else if !extent.has_all_slots {
             Route::Transaction
         } else {
             Route::Refused(self.cross_slot_error(commands, db))
@@ -128,10 +123,8 @@ impl Environment for ClientView<'_> {
     fn shard_of(&self, commands: &[u8], db: u16) -> Option<ShardId> {
         let topology = self.topology();
         let extent = Extent::of(self.gateway, commands, db, &topology);
-        let slot = extent
-            .keys
-            .slot()
-            .filter(|_| !extent.is_distributed(self.gateway) && !extent.needs_ownership);
+        let slot =
+            extent.keys.slot().filter(|_| !extent.is_distributed() && !extent.needs_ownership);
         topology.shard_of(slot?).map(|shard| shard.id)
     }
 
@@ -186,10 +179,6 @@ impl Environment for ClientView<'_> {
 }
 
 impl Gateway {
-    fn has_transactions(&self) -> bool {
-        self.cluster.versions.active() >= version::TRANSACTIONS
-    }
-
     /// Sends the settings of a standalone client to its proxies.
     pub(crate) fn forward_settings(&self, session: &Session) {
         if let Some(client) = session.standalone().filter(|_| !session.is_closed()) {
@@ -224,9 +213,7 @@ impl Gateway {
         };
         let is_refused = extent.has_all_slots
             || extent.keys.is_cross_slot()
-                && (extent.needs_ownership
-                    || !self.has_transactions()
-                    || extent.may_be_unsupported && is_unsupported());
+                && (extent.needs_ownership || extent.may_be_unsupported && is_unsupported());
         if is_refused && extent.split(self, commands).is_none() {
             self.refused_requests().record(&extent.keys, db, extent.command_name());
         }
@@ -356,10 +343,8 @@ impl<'a> Extent<'a> {
     }
 
     /// Whether no single shard may run it.
-    fn is_distributed(&self, gateway: &Gateway) -> bool {
-        self.has_all_slots
-            || self.is_cross_shard
-            || self.keys.is_cross_slot() && !gateway.has_transactions()
+    fn is_distributed(&self) -> bool {
+        self.has_all_slots || self.is_cross_shard
     }
 
     fn command_name(&self) -> &'static str {
@@ -369,14 +354,14 @@ impl<'a> Extent<'a> {
     /// Returns the split of a single command that concerns several shards, if it has one.
     fn split(&self, gateway: &Gateway, command: &[u8]) -> Option<Split> {
         let entry = self.last.filter(|entry| entry.multi_role != MultiRole::Exec)?;
-        let splits_keys = entry.multi_role == MultiRole::Watch || !gateway.has_transactions();
-        if self.keys.slot().is_some() && !(splits_keys && self.keys.is_cross_slot()) {
+        let splits_keys = entry.multi_role == MultiRole::Watch && self.keys.is_cross_slot();
+        if self.keys.slot().is_some() && !splits_keys {
             return None;
         }
         let spans = parse_spans(command);
         let args = Args::new(command, &spans);
-        if self.keys.is_cross_slot() {
-            return Split::by_key(entry.command.spec.name, &args);
+        if splits_keys {
+            return Some(Split::by_key(&args));
         }
         let first_argument = args.try_get(1 + usize::from(entry.container.is_some()));
         match entry.scope {

@@ -3,7 +3,7 @@
 //! `CLUSTER FORM` carries it as JSON:
 //!
 //! ```json
-//! {"format": 1, "cluster_id": "40 hex", "secret": "hex",
+//! {"format": 1, "cluster_id": "40 hex", "cluster_version": 2, "secret": "hex",
 //!  "nodes": [{"id": "40 hex", "host": "127.0.0.1", "port": 7000,
 //!             "bus_port": 17000, "shard": "40 hex"}],
 //!  "shards": [{"id": "40 hex", "slots": [[0, 16383]], "members": ["40 hex"]}],

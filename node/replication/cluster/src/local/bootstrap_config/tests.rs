@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use quoris_storage::{MemoryDisk, Meta, OpenMode};
+use quoris_types::version::FIRST;
 
 use super::*;
 use crate::fixture;
@@ -116,6 +117,34 @@ fn accepted_plan_wipes_old_groups_at_next_start() {
     assert_eq!(node.group_state_count(), 0);
     let seed_record = node.start(|_, meta, _| meta.get(b"node/hash-seed"));
     assert!(seed_record.is_some(), "only the groups are wiped");
+}
+
+#[test]
+fn version_is_that_of_the_stored_topology_or_else_of_the_plan() {
+    let node = Node::new();
+    let is_refused = || BootstrapConfig::check_version(&node.disk, Path::new("/node")).is_err();
+    let store = |plan: &Plan| {
+        node.start(|_, meta, _| store_topology(meta, &Topology::from_plan(plan)).unwrap());
+    };
+    let at_first_version = |plan: &Plan| Plan { cluster_version: FIRST, ..plan.clone() };
+    assert!(!is_refused());
+    let standalone = node.load().unwrap().plan().clone();
+    assert!(!is_refused());
+    store(&at_first_version(&standalone));
+    assert!(is_refused());
+
+    let plan = fixture::plan(3);
+    node.accept(&plan).unwrap();
+    assert!(!is_refused(), "the standalone cluster is about to be wiped");
+    store(&standalone);
+    node.accept(&at_first_version(&plan)).unwrap();
+    assert!(is_refused());
+    store(&plan);
+    assert!(!is_refused(), "the cluster has been finalized");
+    store(&at_first_version(&plan));
+    assert!(is_refused());
+    node.start(|disk, _, data| schedule_reset(&**disk, data.path(), &plan).unwrap());
+    assert!(!is_refused());
 }
 
 #[test]

@@ -18,6 +18,7 @@ use quoris_gateway::{Outcome, host_and_port};
 use quoris_interop::Target;
 use quoris_resp::{Reply, Writer};
 use quoris_topology::{Address, Departure, NodeId, Plan, PlanKey, ShardId};
+use quoris_types::version::check_oldest;
 use tokio::time::{Instant, sleep};
 
 use super::form::join;
@@ -320,6 +321,10 @@ async fn request_invitation(server: &Server, address: String, local_ip: String) 
     let auth_args: Vec<_> = password.into_iter().collect();
     let timeout = server.gateway.cluster.peers.timing().membership_timeout();
     let mut peer = Target::connect(&server.dial, address, timeout, &auth_args).await?;
+    // This node would refuse its invitation, but remain in the topology.
+    if let Some(version) = cluster_version_in(&peer.call(&[b"INFO", b"cluster"]).await?) {
+        check_oldest(version).map_err(failure)?;
+    }
     let cluster = &server.gateway.cluster;
     let own_address = cluster.view.options().address.to_address();
     let host = if own_address.host.is_empty() { local_ip } else { own_address.host };
@@ -346,6 +351,11 @@ async fn request_invitation(server: &Server, address: String, local_ip: String) 
         }
         (None, _) => Err(failure("the other node did not reply with an invitation")),
     }
+}
+
+fn cluster_version_in(info: &Reply) -> Option<u32> {
+    let mut lines = str::from_utf8(info.as_bytes()?).ok()?.lines();
+    lines.find_map(|line| line.strip_prefix("quoris_cluster_version:"))?.parse().ok()
 }
 
 fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {

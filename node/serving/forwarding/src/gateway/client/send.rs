@@ -29,8 +29,6 @@ pub trait Environment {
     fn is_single_shard(&self) -> bool;
     /// Why this node serves no clients, if it does not.
     fn membership_error(&self) -> Option<CommandError>;
-    /// Whether the cluster version allows transactions across shards.
-    fn has_transactions(&self) -> bool;
     /// Routes a unit among several shards. It also depends on those that are `watched`.
     fn route(&self, forwarder: &Forwarder, commands: &[u8], db: u16, watched: &[ShardId]) -> Route;
     /// Counts a unit that cannot run across shards, and returns its error.

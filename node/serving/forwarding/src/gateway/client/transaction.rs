@@ -58,7 +58,7 @@ impl Client {
         let Pipeline { has_caching_override, has_timed_out, transaction_timeouts, .. } =
             self.pipeline;
         let has_timed_out = has_timed_out || transaction_timeouts > 0;
-        if !has_unsent || !env.has_transactions() || has_caching_override || has_timed_out {
+        if !has_unsent || has_caching_override || has_timed_out {
             return false;
         }
         let options = Options { is_divisible: true, ..self.options(env) };
