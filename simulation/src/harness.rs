@@ -2,6 +2,7 @@
 //! send administrative commands.
 
 use std::cell::{Cell, RefCell};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,10 +13,16 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use turmoil::Sim;
 
+use crate::bootstrap;
 use crate::client::query;
 use crate::invariants::restore::Backup;
 use crate::machine::Machine;
 use crate::nodes::{Nodes, PORT, SeedNodes};
+use crate::panics::Panics;
+use crate::profile::ClusterSpec;
+use crate::random::Random;
+use crate::settings::NodeSettings;
+use crate::system_clock::SystemClock;
 use crate::trace::Trace;
 
 /// The number of times an admin client tries a command that fails transiently.
@@ -27,6 +34,7 @@ type ClientTask = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The parts of a run that a fault can manipulate.
 pub struct Harness {
+    pub panics: Panics,
     pub sim: Sim<'static>,
     pub nodes: Nodes,
     pub trace: Trace,
@@ -66,6 +74,7 @@ impl Harness {
             Ok(())
         });
         Harness {
+            panics: Panics::record(),
             sim,
             nodes,
             trace: Trace::default(),
@@ -78,6 +87,31 @@ impl Harness {
             client_tasks,
             tasks_running: Rc::default(),
         }
+    }
+
+    /// Adds nodes with default settings, and an admin task that bootstraps their cluster.
+    pub fn with_default_cluster(mut sim: Sim<'static>, spec: ClusterSpec) -> Harness {
+        let nodes = Nodes::start(&mut sim, spec, 1);
+        for machine in nodes.machines() {
+            machine.settings.replace(NodeSettings::defaults());
+        }
+        let (hosts, harness) = (nodes.seeds().all(), Harness::new(sim, nodes));
+        harness.spawn_admin_task(async move |_| {
+            bootstrap::create_cluster(&hosts, spec.nodes_per_shard - 1, Random::new(1)).await;
+        });
+        harness
+    }
+
+    /// Advances simulated time by one tick.
+    ///
+    /// # Errors
+    /// A task has panicked, a node has exited without a cause, or the simulation has timed out.
+    pub fn step(&mut self, clock: &SystemClock) -> Result<(), String> {
+        clock.advance_to(self.sim.elapsed());
+        // Catch client panics, so that a run still produces a report and a trace.
+        let step = catch_unwind(AssertUnwindSafe(|| self.sim.step()));
+        let error = step.unwrap_or(Ok(false)).err().map(|error| error.to_string());
+        self.panics.take_first().or(error).map_or(Ok(()), Err)
     }
 
     /// Adds a timestamped line to the trace.

@@ -7,12 +7,8 @@ use std::time::Duration;
 
 use turmoil::{Protocol, Segment};
 
-use crate::bootstrap;
 use crate::harness::Harness;
-use crate::nodes::Nodes;
 use crate::profile::ClusterSpec;
-use crate::random::Random;
-use crate::settings::NodeSettings;
 use crate::system_clock::SystemClock;
 
 /// The simulated time per step. Each step costs turmoil time that is cubic in the number of hosts.
@@ -40,7 +36,7 @@ impl IdleTraffic {
     pub fn measure(shards: usize) -> Result<IdleTraffic, String> {
         let spec = ClusterSpec { shards, ..ClusterSpec::ONE_SHARD };
         let clock = SystemClock::simulate();
-        let mut sim = turmoil::Builder::new()
+        let sim = turmoil::Builder::new()
             .rng_seed(1)
             .simulation_duration(TIMEOUT)
             .tick_duration(TICK)
@@ -48,18 +44,10 @@ impl IdleTraffic {
             .max_message_latency(LATENCY)
             .tcp_capacity(4096)
             .build();
-        let nodes = Nodes::start(&mut sim, spec, 1);
-        for machine in nodes.machines() {
-            machine.settings.replace(NodeSettings::defaults());
-        }
-        let (hosts, mut harness) = (nodes.seeds().all(), Harness::new(sim, nodes));
-        harness.spawn_admin_task(async move |_| {
-            bootstrap::create_cluster(&hosts, spec.nodes_per_shard - 1, Random::new(1)).await;
-        });
+        let mut harness = Harness::with_default_cluster(sim, spec);
         let (mut sent, mut window_start) = (BTreeMap::<_, u32>::new(), Duration::ZERO);
         while harness.sim.elapsed() < window_start + WINDOW {
-            clock.advance_to(harness.sim.elapsed());
-            harness.sim.step().map_err(|error| error.to_string())?;
+            harness.step(&clock)?;
             let mut is_starting = !harness.admin_tasks_done();
             harness.sim.links(|links| {
                 for message in links.flatten() {

@@ -1,7 +1,7 @@
 //! Detects panics in node tasks. A panic aborts a production process, but here tokio would catch it
 //! and the run would continue without the task.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::panic;
 use std::sync::Once;
 
@@ -10,40 +10,48 @@ const INJECTED: &str = "DEBUG ABORT-ON-APPLY";
 
 thread_local! {
     static FIRST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+    static ALLOWS_INJECTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Starts recording panics on this thread and clears any earlier record.
-pub fn start_recording() {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let previous_hook = panic::take_hook();
-        panic::set_hook(Box::new(move |info| {
-            if info.payload_as_str() == Some(INJECTED) {
-                return;
-            }
-            // Keep the first panic, because later ones may be its consequences.
-            FIRST_PANIC
-                .with_borrow_mut(|first| first.get_or_insert_with(|| info.to_string()).len());
-            previous_hook(info);
-        }));
-    });
-    FIRST_PANIC.set(None);
+/// Records the panics of this thread. Dropping it panics if one has not been taken.
+pub struct Panics(());
+
+#[expect(clippy::unused_self, reason = "it shows that panics are being recorded")]
+impl Panics {
+    pub fn record() -> Panics {
+        static HOOK: Once = Once::new();
+        HOOK.call_once(|| {
+            let previous_hook = panic::take_hook();
+            panic::set_hook(Box::new(move |info| {
+                if ALLOWS_INJECTED.get() && info.payload_as_str() == Some(INJECTED) {
+                    return;
+                }
+                // Keep the first panic, because later ones may be its consequences.
+                FIRST_PANIC
+                    .with_borrow_mut(|first| first.get_or_insert_with(|| info.to_string()).len());
+                previous_hook(info);
+            }));
+        });
+        FIRST_PANIC.set(None);
+        ALLOWS_INJECTED.set(false);
+        Panics(())
+    }
+
+    /// Ignores the panic of `DEBUG ABORT-ON-APPLY`, and no other, for the rest of the run.
+    pub fn allow_injected(&self, _reason: &str) {
+        ALLOWS_INJECTED.set(true);
+    }
+
+    /// Takes the message of the first panic since the previous call, if any.
+    pub fn take_first(&self) -> Option<String> {
+        FIRST_PANIC.take()
+    }
 }
 
-/// Takes the message of the first panic since the previous call, if any.
-pub fn take_first() -> Option<String> {
-    FIRST_PANIC.take()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn caught_panic_is_recorded() {
-        start_recording();
-        assert!(panic::catch_unwind(|| panic!("a task fails")).is_err());
-        assert!(take_first().is_some_and(|info| info.contains("a task fails")));
-        assert_eq!(take_first(), None);
+impl Drop for Panics {
+    fn drop(&mut self) {
+        if let Some(message) = self.take_first().filter(|_| !std::thread::panicking()) {
+            panic!("a task {message}");
+        }
     }
 }

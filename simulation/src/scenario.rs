@@ -1,7 +1,6 @@
 //! One simulation run: bootstrap, workloads under faults, recovery and invariant checks.
 
 use std::cell::Cell;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ use crate::random::Random;
 use crate::system_clock::SystemClock;
 use crate::transport::LATENCY_MAX;
 use crate::workload::{Context, Workload};
-use crate::{bootstrap, invariants, panics};
+use crate::{bootstrap, invariants};
 
 const WORKLOADS_PER_RUN: usize = 3;
 const CLIENTS_PER_WORKLOAD: usize = 2;
@@ -107,7 +106,6 @@ impl Scenario {
     /// Runs the scenario to completion.
     pub fn run(&self) -> Report {
         let Plan { profile, spec, workloads, schedule, mut rng } = self.plan();
-        panics::start_recording();
         let system_clock = SystemClock::simulate();
         let mut sim = random_network(&mut rng).build();
         let nodes = Nodes::start(&mut sim, spec, rng.next_u64());
@@ -133,7 +131,7 @@ impl Scenario {
             workloads,
             rng,
         };
-        let failure = run.run_phases(&schedule).err();
+        let failure = run.run_phases(&schedule).err().or(run.harness.panics.take_first());
         let operations = run.history.operations();
         let violation = failure.or_else(|| {
             invariants::check(&invariants::on_keys_after(&operations, run.operations_before_loss))
@@ -516,13 +514,7 @@ impl Run<'_> {
 
     /// Advances simulated time by one millisecond, and checks the invariants that always hold.
     fn step(&mut self) -> Result<(), String> {
-        self.system_clock.advance_to(self.harness.sim.elapsed());
-        // Catch client panics, so that the run still produces a report and a trace.
-        let step = catch_unwind(AssertUnwindSafe(|| self.harness.sim.step()));
-        let step_result = step.unwrap_or(Ok(false)).map_err(|error| error.to_string());
-        if let Some(failure) = panics::take_first().or(step_result.err()) {
-            return Err(failure);
-        }
+        self.harness.step(self.system_clock)?;
         let exited = self.harness.nodes.reap_exited(&mut self.harness.sim);
         exited.iter().for_each(|reason| self.harness.log(reason));
         if self.auto_restart && !exited.is_empty() {

@@ -15,30 +15,21 @@ use quoris_topology::{Migration, Slot};
 use crate::client::connect;
 use crate::faults::network::set_dropping;
 use crate::harness::Harness;
-use crate::nodes::{Nodes, STANDALONE_PORT};
+use crate::nodes::STANDALONE_PORT;
 use crate::profile::ClusterSpec;
-use crate::random::Random;
-use crate::settings::NodeSettings;
 use crate::system_clock::SystemClock;
-use crate::{bootstrap, panics};
 
 fn start_cluster(spec: ClusterSpec) -> Harness {
-    let mut sim = turmoil::Builder::new()
+    let sim = turmoil::Builder::new()
         .rng_seed(1)
         .simulation_duration(Duration::from_mins(1))
         .max_message_latency(Duration::from_millis(1))
         .tcp_capacity(4096)
         .build();
-    let nodes = Nodes::start(&mut sim, spec, 1);
-    for machine in nodes.machines() {
-        let mut settings = NodeSettings::defaults();
-        settings.set("standalone-port", STANDALONE_PORT);
-        machine.settings.replace(settings);
+    let harness = Harness::with_default_cluster(sim, spec);
+    for machine in harness.nodes.machines() {
+        machine.settings.borrow_mut().set("standalone-port", STANDALONE_PORT);
     }
-    let (hosts, harness) = (nodes.seeds().all(), Harness::new(sim, nodes));
-    harness.spawn_admin_task(async move |_| {
-        bootstrap::create_cluster(&hosts, spec.nodes_per_shard - 1, Random::new(1)).await;
-    });
     harness
 }
 
@@ -54,8 +45,9 @@ fn set_bus_latency(harness: &Harness, latency: Duration) {
 #[track_caller]
 fn run_until(harness: &mut Harness, clock: &SystemClock, condition: impl Fn(&Harness) -> bool) {
     while !condition(harness) {
-        clock.advance_to(harness.sim.elapsed());
-        harness.sim.step().expect("the condition is met in time");
+        if let Err(failure) = harness.step(clock) {
+            panic!("{failure}");
+        }
     }
 }
 
@@ -63,6 +55,25 @@ fn run_until(harness: &mut Harness, clock: &SystemClock, condition: impl Fn(&Har
 fn run_for(harness: &mut Harness, clock: &SystemClock, duration: Duration) {
     let end = harness.sim.elapsed() + duration;
     run_until(harness, clock, |it| it.sim.elapsed() >= end);
+}
+
+#[test]
+#[should_panic(expected = "DEBUG ABORT-ON-APPLY")]
+fn panic_in_a_node_fails_the_test() {
+    let clock = &SystemClock::simulate();
+    let harness = &mut start_cluster(ClusterSpec { nodes_per_shard: 1, ..ClusterSpec::ONE_SHARD });
+    harness.nodes.machine(0).settings.borrow_mut().set("enable-debug-command", "yes");
+    run_until(harness, clock, |it| it.admin_tasks_done() && it.nodes.leaders().len() == 1);
+    harness.send_to(0, &["DEBUG", "ABORT-ON-APPLY"]);
+    run_until(harness, clock, Harness::admin_tasks_done);
+}
+
+#[test]
+#[should_panic(expected = "a destructor fails")]
+fn panic_after_the_last_step_fails_the_test() {
+    let harness = start_cluster(ClusterSpec::ONE_SHARD);
+    harness.panics.allow_injected("other panics must still be detected");
+    let _ = std::panic::catch_unwind(|| panic!("a destructor fails"));
 }
 
 #[test]
@@ -140,7 +151,6 @@ fn leader_with_an_invalid_state_does_not_settle_a_migration() {
 /// The deposed leader has the keys of the first attempt when it learns that a later one has won.
 #[test]
 fn deposed_target_leader_tolerates_the_decision_of_a_later_attempt() {
-    panics::start_recording();
     let clock = &SystemClock::simulate();
     let harness = &mut start_cluster(ClusterSpec { shards: 2, ..ClusterSpec::ONE_SHARD });
     run_until(harness, clock, Harness::admin_tasks_done);
@@ -187,5 +197,4 @@ fn deposed_target_leader_tolerates_the_decision_of_a_later_attempt() {
     set_deposed(harness, false);
     run_until(harness, clock, |_| state() == SlotState::Served);
     assert_eq!(engine.borrow().keyspace().database(0).slot_len(slot), 1);
-    assert_eq!(panics::take_first(), None);
 }

@@ -88,6 +88,7 @@ pub fn poison(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
         let leader =
             members.find(|(_, it)| shard_of(it) == shard_of(&node) && it.shard.is_leader());
         let Some((leader, _)) = leader else { return };
+        harness.panics.allow_injected("the recovery from a poison command is under test");
         harness.spawn_admin_task(async move |admin| {
             let _ = query(&admin.address(leader), &["DEBUG", "ABORT-ON-APPLY"], STEP_TIMEOUT).await;
         });
