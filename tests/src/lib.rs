@@ -23,6 +23,7 @@ pub mod http;
 pub mod migration;
 pub mod node;
 pub mod oracle;
+pub mod panics;
 pub mod ports;
 pub mod prerequisite;
 pub mod program;

@@ -1,9 +1,7 @@
 //! Request framing, pipelining and batching of writes into log entries.
 
 use std::fmt::Write as _;
-use std::rc::Rc;
 
-use quoris_env::Exit;
 use quoris_shard::testing;
 
 use crate::support::{Client, run_local, start_node, test_env, with_node};
@@ -167,21 +165,14 @@ fn acknowledged_writes_survive_restart() {
         let mut client = Client::connect(&running.server).await;
         client.send(b"SELECT 2\r\nSET a 1\r\nINCR a\r\nSELECT 0\r\nRPUSH l x y\r\n").await;
         client.expect("+OK\r\n+OK\r\n:2\r\n+OK\r\n:2\r\n").await;
-        running.server.stop(Exit::Restart);
-        assert_eq!(running.task.await.expect("the task does not panic"), Exit::Restart);
-        assert_eq!(
-            Rc::strong_count(&running.server),
-            1,
-            "a stopped node leaked a server reference"
-        );
+        running.stop_for_restart().await;
 
         let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.server).await;
         client.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nx\r\n$1\r\ny\r\n").await;
         client.send(b"SELECT 2\r\nGET a\r\n").await;
         client.expect("+OK\r\n$1\r\n2\r\n").await;
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the task does not panic");
+        running.shut_down().await;
     });
 }
 

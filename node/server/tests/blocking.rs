@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_env::Exit;
 use quoris_gateway::session::ConnectionState;
 use quoris_shard::testing;
 
@@ -374,19 +373,12 @@ fn log_replay_reproduces_blocking_pops() {
         waiting.expect("*2\r\n$1\r\nl\r\n$1\r\na\r\n").await;
         waiting.send(b"BLPOP other 0\r\n").await;
         wait_until_blocked(&running.server, 1).await;
-        running.server.stop(Exit::Restart);
-        running.task.await.expect("the task does not panic");
-        assert_eq!(
-            Rc::strong_count(&running.server),
-            1,
-            "a stopped node leaked a server reference"
-        );
+        running.stop_for_restart().await;
 
         let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.server).await;
         client.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nb\r\n$1\r\nc\r\n").await;
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the task does not panic");
+        running.shut_down().await;
     });
 }
 

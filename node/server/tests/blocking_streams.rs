@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use quoris_commands::Server;
-use quoris_env::Exit;
 use quoris_shard::testing;
 
 use crate::support::{
@@ -425,20 +424,13 @@ fn log_replay_reproduces_group_deliveries() {
         client.assert_reply("XADD s 1-0 f v", "$3\r\n1-0\r\n").await;
         waiting.expect(&xread_reply("s", &[("1-0", "v")])).await;
         let _still_blocked = blocked_client(&running.server, line, 1).await;
-        running.server.stop(Exit::Restart);
-        running.task.await.expect("the task does not panic");
-        assert_eq!(
-            Rc::strong_count(&running.server),
-            1,
-            "a stopped node leaked a server reference"
-        );
+        running.stop_for_restart().await;
 
         let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.server).await;
         let pending = "*4\r\n:1\r\n$3\r\n1-0\r\n$3\r\n1-0\r\n*1\r\n*2\r\n$1\r\nc\r\n$1\r\n1\r\n";
         client.assert_reply("XPENDING s g", pending).await;
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the task does not panic");
+        running.shut_down().await;
     });
 }
 

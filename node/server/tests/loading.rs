@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
 
-use quoris_env::{Exit, Offload};
+use quoris_env::Offload;
 use quoris_storage::{Disk, DiskFile, DiskLock, OpenMode};
 use quoris_tests::ports::free_port;
 
@@ -116,8 +116,7 @@ fn clients_get_loading_error_during_snapshot_load() {
         client.send(&vec![b'x'; BYTES]).await;
         client.assert_reply("", "+OK\r\n").await;
         client.assert_reply("SAVE", "+OK\r\n").await;
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the node stops without a panic");
+        running.shut_down().await;
         drop(running.server);
 
         let gate = Arc::new(Gate::default());
@@ -159,8 +158,7 @@ fn clients_get_loading_error_during_snapshot_load() {
         client.send(b"INFO persistence\r\n").await;
         let info = client.read_bulk().await;
         assert!(info.contains("\r\nloading:0\r\n") && !info.contains("loading_"), "{info}");
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the node stops without a panic");
+        running.shut_down().await;
     });
 }
 
@@ -171,8 +169,7 @@ fn single_node_leads_before_it_accepts_clients() {
         for start in ["first start", "restart"] {
             let running = start_node(&env, &["--cluster-node-timeout", "60000"]).await;
             assert!(running.server.shard.is_leader(), "{start}");
-            running.server.stop(Exit::Shutdown);
-            running.task.await.expect("the node stops without a panic");
+            running.shut_down().await;
         }
     });
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoris_env::{Env, Exit};
+use quoris_env::Env;
 use quoris_resp::encode_command;
 use tokio::time::timeout;
 
@@ -159,7 +159,6 @@ fn large_transaction_with_a_script_gets_oom_if_eviction_never_catches_up() {
         assert!(reply.as_ref().is_ok_and(|reply| reply.contains("OOM")), "{reply:?}");
 
         syncs.release();
-        node.server.stop(Exit::Shutdown);
-        node.task.await.expect("the node stops without a panic");
+        node.shut_down().await;
     });
 }

@@ -2,8 +2,6 @@
 
 use std::rc::Rc;
 
-use quoris_env::Exit;
-
 use crate::support::{Client, SplitRoutes, run_local, start_node, test_env, with_node};
 
 #[test]
@@ -199,20 +197,13 @@ fn log_replay_restores_transactions() {
         client.expect("+OK\r\n+OK\r\n").await;
         client.expect(&"+QUEUED\r\n".repeat(4)).await;
         client.expect("*4\r\n+OK\r\n:2\r\n+OK\r\n+OK\r\n:6\r\n").await;
-        running.server.stop(Exit::Restart);
-        running.task.await.expect("the task does not panic");
-        assert_eq!(
-            Rc::strong_count(&running.server),
-            1,
-            "a stopped node leaked a server reference"
-        );
+        running.stop_for_restart().await;
 
         let running = start_node(&env, &[]).await;
         let mut client = Client::connect(&running.server).await;
         client.send(b"SELECT 2\r\nGET a\r\nSELECT 5\r\nGET a\r\n").await;
         client.expect("+OK\r\n$1\r\n2\r\n+OK\r\n$1\r\n6\r\n").await;
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the task does not panic");
+        running.shut_down().await;
     });
 }
 

@@ -1,6 +1,5 @@
 //! `SAVE`, `BGSAVE`, `BGREWRITEAOF` and their `INFO persistence` fields.
 
-use quoris_env::Exit;
 use quoris_storage::MemoryDisk;
 
 use crate::support::{Client, run_local, start_node, test_env_on, with_node};
@@ -106,7 +105,6 @@ fn save_reports_full_disk_and_recovers() {
         client.assert_reply("SAVE", "+OK\r\n").await;
         client.send(b"INFO persistence\r\n").await;
         assert!(client.read_bulk().await.contains("rdb_last_bgsave_status:ok\r\n"));
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the node stops without a panic");
+        running.shut_down().await;
     });
 }

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use certificates::{Authority, Identity};
 use quoris_commands::Server;
 use quoris_config::Config;
-use quoris_env::Exit;
 use quoris_server::Node;
 use quoris_storage::{Disk, MemoryDisk, OpenMode};
 use quoris_tests::ports::free_port;
@@ -24,7 +23,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use crate::support::{Client, run_local, start_node, test_env_on};
+use crate::support::{Client, run_local, test_env_on, with_node_in};
 
 /// The TLS flags of every node in these tests.
 const TLS_FLAGS: [&str; 8] = [
@@ -75,15 +74,9 @@ impl Fixture {
 
     /// Runs a test against a node with these additional flags.
     fn with_node(&self, flags: &[&str], test: impl AsyncFnOnce(Rc<Server>)) {
-        run_local(async {
-            let env = test_env_on(&self.memory);
-            let port = free_port().to_string();
-            let running =
-                start_node(&env, &[&["--tls-port", &port], &TLS_FLAGS[..], flags].concat()).await;
-            test(Rc::clone(&running.server)).await;
-            running.server.stop(Exit::Shutdown);
-            running.task.await.expect("the node stops without a panic");
-        });
+        let port = free_port().to_string();
+        let flags = [&["--tls-port", &port], &TLS_FLAGS[..], flags].concat();
+        with_node_in(&test_env_on(&self.memory), &flags, test);
     }
 
     /// Connects with TLS, optionally presenting a client certificate.

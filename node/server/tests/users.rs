@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use quoris_commands::Server;
-use quoris_env::Exit;
 
 use crate::support::{Client, run_local, start_node, test_env, wait_until_blocked, with_node};
 
@@ -178,16 +177,14 @@ fn stored_users_survive_restart_and_override_config() {
         admin.assert_reply("ACL SETUSER al on nopass +ping", "+OK\r\n").await;
         admin.assert_reply("ACL SETUSER file +acl|whoami", "+OK\r\n").await;
         admin.assert_reply("ACL DELUSER gone", ":1\r\n").await;
-        first.server.stop(Exit::Shutdown);
-        first.task.await.expect("the node stops without a panic");
+        first.shut_down().await;
 
         let second = start_node(&env, &flags).await;
         let mut client = Client::connect(&second.server).await;
         client.assert_reply("ACL USERS", "*3\r\n$2\r\nal\r\n$7\r\ndefault\r\n$4\r\nfile\r\n").await;
         client.assert_reply("AUTH file x", "+OK\r\n").await;
         client.assert_reply("ACL WHOAMI", "$4\r\nfile\r\n").await;
-        second.server.stop(Exit::Shutdown);
-        second.task.await.expect("the node stops without a panic");
+        second.shut_down().await;
     });
 }
 

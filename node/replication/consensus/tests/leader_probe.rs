@@ -12,10 +12,11 @@ use quoris_env::Transport;
 use quoris_types::RaftId;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-use crate::common::{ClusterSetup, Node, NodeConfig, RecordingMachine, TestAddressBook};
+use crate::common::{
+    ClusterSetup, Node, NodeConfig, RecordingMachine, TestAddressBook, run_in_simulated_time,
+};
 
 /// An in-memory network with one port per node. A closed port refuses connections.
 #[derive(Clone, Default)]
@@ -115,9 +116,7 @@ impl Cluster {
 
 #[test]
 fn closed_port_shortens_failover_to_the_lease() {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().start_paused(true).build().unwrap();
-    LocalSet::new().block_on(&runtime, async {
+    run_in_simulated_time(async {
         let mut cluster = Cluster::start().await;
         let Timing { heartbeat, election_min, election_max } = Timing::default();
         // The lease began with the last heartbeat.

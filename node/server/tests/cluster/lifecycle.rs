@@ -150,11 +150,14 @@ fn bootstrap_survives_power_loss() {
 #[test]
 fn bootstrap_tolerates_late_and_duplicate_plans() {
     let cluster = TestCluster::standalone(3, 2);
-    let send_plan =
-        |index: usize| cluster.machines[index].query(&["CLUSTER", "FORM", &cluster.plan.to_json()]);
+    // A node that restarts to apply the plan may close the connection.
+    let send_plan = |index: usize| {
+        let form = ["CLUSTER", "FORM", &cluster.plan.to_json()];
+        wait_until("the node replies", || cluster.try_query(index, &form))
+    };
     // Node 0, which bootstraps the Raft groups, receives the plan last.
     for index in [2, 2, 1, 2, 0, 1] {
-        assert_eq!(retry_on_panic(|| send_plan(index)), "OK");
+        assert_eq!(send_plan(index), "OK");
     }
     cluster.wait_until_healthy(&[0, 1, 2]);
     assert_eq!(send_plan(1), "OK");
@@ -165,13 +168,6 @@ fn bootstrap_tolerates_late_and_duplicate_plans() {
         error.starts_with(&format!("-ERR this node already belongs to cluster {cluster_id}")),
         "{error}"
     );
-}
-
-/// Retries `send_plan`, because a node that restarts to apply the plan may close the connection.
-fn retry_on_panic(mut send_plan: impl FnMut() -> String) -> String {
-    let mut attempt =
-        || std::panic::catch_unwind(std::panic::AssertUnwindSafe(&mut send_plan)).ok();
-    wait_until("the node replies", &mut attempt)
 }
 
 #[test]

@@ -13,16 +13,11 @@ mod pubsub;
 mod scripts;
 mod versions;
 
-use std::time::Duration;
-
+use quoris_tests::wait::until as wait_until;
 use quoris_topology::{Address, ClusterId, NodeId, Plan, PlanOptions, Secret, ShardId};
 
 use crate::cluster::connection::Connection;
 use crate::cluster::node::Machine;
-
-/// Generous enough for a heavily loaded machine.
-const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The machines of one cluster, before or after bootstrap.
 pub struct TestCluster {
@@ -137,17 +132,4 @@ pub fn bootstrap_plan(machines: &[Machine], replicas_per_shard: usize, number: u
         (id, Address { host, port, bus_port, ..Address::default() })
     });
     Plan::new(nodes.collect(), options).expect("the machines divide evenly into shards")
-}
-
-/// Polls until `poll` returns `Some`. Panics on timeout.
-#[expect(clippy::disallowed_methods, reason = "the test polls nodes on other threads in real time")]
-pub fn wait_until<T>(condition: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let start = std::time::Instant::now();
-    loop {
-        if let Some(value) = poll() {
-            return value;
-        }
-        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting until {condition}");
-        std::thread::sleep(POLL_INTERVAL);
-    }
 }

@@ -1,37 +1,26 @@
 //! In-process nodes that can be crashed. Each has its own thread and runtime, and an in-memory disk
 //! that loses unsynced data.
 
-use std::cell::Cell;
-use std::path::Path;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use quoris_commands::Server;
 use quoris_config::Config;
 use quoris_engine::Interests;
-use quoris_env::event_log::NoopEventLog;
-use quoris_env::{Entropy, Env, Exit, Offload, Tcp, sync_inline};
+use quoris_env::Exit;
 use quoris_resp::encode_command;
-use quoris_server::{Node, SystemClock};
+use quoris_server::Node;
 use quoris_shard::testing;
-use quoris_storage::{DataDir, MemoryDisk, Meta};
+use quoris_storage::MemoryDisk;
+use quoris_tests::panics::PanicGuard;
 use quoris_tests::ports::free_port;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::connection::Connection;
+use crate::support::{local_runtime, node_env};
 
-/// Deterministic entropy, with a distinct sequence for each node.
-struct CounterEntropy(Cell<u64>);
-
-impl Entropy for CounterEntropy {
-    fn next_u64(&self) -> u64 {
-        self.0.set(self.0.get() + 1);
-        self.0.get().wrapping_mul(0x9e37_79b9_7f4a_7c15)
-    }
-}
-
-/// A node's ports and disk, which persist across crashes.
+/// A node's ports and disk, which persist across crashes. Dropping it fails the test if a task has
+/// panicked.
 pub struct Machine {
     pub port: u16,
     pub bus_port: u16,
@@ -43,6 +32,7 @@ pub struct Machine {
     number: u64,
     flags: Vec<String>,
     process: Option<NodeThread>,
+    _panics: PanicGuard,
 }
 
 type Job = Box<dyn FnOnce(&Server) + Send>;
@@ -70,6 +60,7 @@ impl Machine {
             number,
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
             process: None,
+            _panics: PanicGuard::start(),
         };
         machine.power_on();
         machine
@@ -83,11 +74,10 @@ impl Machine {
         let (jobs, mut injected) = mpsc::unbounded_channel();
         let (disk, number, config) = (self.disk.clone(), self.number, self.config());
         let supported_version = self.supported_version;
-        let thread = std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build_local(tokio::runtime::LocalOptions::default())
-                .expect("failed to build the runtime");
+        // The name attributes a panic to this test.
+        let name = std::thread::current().name().unwrap_or_default().to_owned();
+        let thread = std::thread::Builder::new().name(name).spawn(move || {
+            let runtime = local_runtime();
             runtime.block_on(async {
                 tokio::select! {
                     _ = killed => {}
@@ -97,6 +87,7 @@ impl Machine {
             // Abandon the node's pending tasks, as a crash would.
             runtime.shutdown_background();
         });
+        let thread = thread.expect("failed to start a thread");
         self.process = Some(NodeThread { kill, jobs, thread });
         ready_receiver.recv().expect("the node starts");
     }
@@ -167,8 +158,7 @@ impl Drop for Machine {
     fn drop(&mut self) {
         if let Some(NodeThread { kill, thread, .. }) = self.process.take() {
             let _ = kill.send(());
-            let result = thread.join();
-            assert!(result.is_ok() || std::thread::panicking(), "a node panicked");
+            let _ = thread.join();
         }
     }
 }
@@ -182,26 +172,7 @@ async fn run_node(
     ready: &std::sync::mpsc::Sender<()>,
     injected: &mut mpsc::UnboundedReceiver<Job>,
 ) {
-    let disk = disk.mount();
-    let dir = Path::new("/node");
-    let entropy = Rc::new(CounterEntropy(Cell::new(number << 32)));
-    let data = DataDir::open_as_release(&disk, dir, entropy.next_id(), supported_version)
-        .expect("the directory opens");
-    let meta = Meta::open(Arc::clone(&disk), &dir.join("meta")).expect("the metadata opens");
-    let env = Env {
-        transport: Tcp,
-        disk,
-        meta: Arc::new(meta),
-        data: Rc::new(data),
-        clock: Rc::new(SystemClock),
-        entropy,
-        event_log: Rc::new(NoopEventLog),
-        syncers: Arc::new(sync_inline),
-        offload: Offload::Inline,
-        disk_monitor: quoris_env::DiskMonitor::default(),
-        watchdog_spawner: None,
-        limits: quoris_env::SizeLimits::default(),
-    };
+    let env = node_env(disk, number, supported_version);
     loop {
         let node = Node::start(config.clone(), &env).await.expect("the node starts");
         // Only the first start is waited for.
@@ -225,4 +196,14 @@ async fn run_jobs(server: &Server, injected: &mut mpsc::UnboundedReceiver<Job>) 
         job(server);
     }
     std::future::pending().await
+}
+
+#[test]
+#[should_panic(expected = "injected")]
+fn panic_in_a_task_fails_the_test_after_a_restart() {
+    let mut machine = Machine::start(1, &[]);
+    let task = machine.on_node_thread(|_| tokio::task::spawn_local(async { panic!("injected") }));
+    let _ = local_runtime().block_on(task);
+    machine.crash();
+    machine.power_on();
 }

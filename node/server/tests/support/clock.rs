@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_commands::Server;
-use quoris_env::{Clock, Env, Exit};
+use quoris_env::{Clock, Env};
 use quoris_server::SystemClock;
 
-use super::{run_local, start_node, test_env};
+use super::{test_env, with_node_in};
 
 pub const HOUR_MS: u64 = 3_600_000;
 
@@ -42,12 +42,7 @@ impl Clock for OffsetClock {
 }
 
 pub fn with_node_and_clock(flags: &[&str], test: impl AsyncFnOnce(Rc<Server>, &OffsetClock)) {
-    run_local(async {
-        let clock = Rc::new(OffsetClock::default());
-        let env = Env { clock: clock.clone(), ..test_env() };
-        let running = start_node(&env, flags).await;
-        test(Rc::clone(&running.server), &clock).await;
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the node stops without a panic");
-    });
+    let clock = Rc::new(OffsetClock::default());
+    let env = Env { clock: clock.clone(), ..test_env() };
+    with_node_in(&env, flags, async |server| test(server, &clock).await);
 }

@@ -6,6 +6,7 @@ pub mod clock;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
+use futures::future::LocalBoxFuture;
 use quoris_client::{Connection, NO_LIMIT};
 use quoris_cluster::Route;
 use quoris_commands::Server;
@@ -18,9 +19,11 @@ use quoris_gateway::session::{ConnectionState, Session};
 use quoris_resp::Reply;
 use quoris_server::{Node, SystemClock};
 use quoris_storage::{DataDir, Disk, MemoryDisk, Meta, PendingSync, Syncer};
+use quoris_tests::panics::PanicGuard;
 use quoris_tests::ports::free_port;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::runtime::LocalRuntime;
 use tokio::task::JoinHandle;
 
 /// Deterministic entropy.
@@ -38,6 +41,20 @@ pub struct RunningNode {
     pub task: JoinHandle<Exit>,
 }
 
+impl RunningNode {
+    pub async fn shut_down(self) {
+        self.server.stop(Exit::Shutdown);
+        self.task.await.expect("the node stops without a panic");
+    }
+
+    /// Stops the node as for a restart within the process, which must release its state.
+    pub async fn stop_for_restart(self) {
+        self.server.stop(Exit::Restart);
+        assert_eq!(self.task.await.expect("the node stops without a panic"), Exit::Restart);
+        assert_eq!(Rc::strong_count(&self.server), 1, "a stopped node leaked a server reference");
+    }
+}
+
 /// Creates an environment with an empty in-memory disk. Reuse it to restart a node on the same
 /// data.
 pub fn test_env() -> Env<Tcp> {
@@ -46,10 +63,17 @@ pub fn test_env() -> Env<Tcp> {
 
 /// Like [`test_env`], on a disk that the test controls.
 pub fn test_env_on(memory: &MemoryDisk) -> Env<Tcp> {
+    node_env(memory, 0, quoris_types::version::NEWEST)
+}
+
+/// Like [`test_env_on`], for a release that supports the given cluster version. Each `number` has
+/// its own entropy.
+pub fn node_env(memory: &MemoryDisk, number: u64, supported_version: u32) -> Env<Tcp> {
     let disk: Arc<dyn Disk> = memory.mount();
     let dir = std::path::Path::new("/node");
-    let entropy = Rc::new(CounterEntropy(std::cell::Cell::new(0)));
-    let data = DataDir::open(&disk, dir, entropy.next_id()).expect("the data directory opens");
+    let entropy = Rc::new(CounterEntropy(std::cell::Cell::new(number << 32)));
+    let data = DataDir::open_as_release(&disk, dir, entropy.next_id(), supported_version)
+        .expect("the data directory opens");
     let meta = Meta::open(Arc::clone(&disk), &dir.join("meta")).expect("the metadata store opens");
     Env {
         transport: Tcp,
@@ -107,23 +131,41 @@ pub async fn start_node(env: &Env<Tcp>, flags: &[&str]) -> RunningNode {
 }
 
 /// Runs a test against one node.
-pub fn with_node<F: Future<Output = ()>>(flags: &[&str], test: impl FnOnce(Rc<Server>) -> F) {
+pub fn with_node(flags: &[&str], test: impl AsyncFnOnce(Rc<Server>)) {
+    with_node_in(&test_env(), flags, test);
+}
+
+/// Like [`with_node`], in the given environment.
+pub fn with_node_in(env: &Env<Tcp>, flags: &[&str], test: impl AsyncFnOnce(Rc<Server>)) {
     run_local(async {
-        let env = test_env();
-        let running = start_node(&env, flags).await;
+        let running = start_node(env, flags).await;
         test(Rc::clone(&running.server)).await;
-        running.server.stop(Exit::Shutdown);
-        running.task.await.expect("the node stops without a panic");
+        running.shut_down().await;
     });
 }
 
-/// Runs a future on a single-threaded local runtime, like the real binary.
-pub fn run_local<F: Future>(future: F) -> F::Output {
-    let runtime = tokio::runtime::Builder::new_current_thread()
+/// Runs a test on a [`local_runtime`], and fails if any task panics.
+pub fn run_local(test: impl Future<Output = ()>) {
+    // With a boxed test, the runtime is compiled only once.
+    fn run(test: LocalBoxFuture<'_, ()>) {
+        let _panics = PanicGuard::start();
+        local_runtime().block_on(test);
+    }
+    run(Box::pin(test));
+}
+
+/// Builds a single-threaded runtime like that of the real binary.
+pub fn local_runtime() -> LocalRuntime {
+    tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build_local(tokio::runtime::LocalOptions::default())
-        .expect("failed to build the runtime");
-    runtime.block_on(future)
+        .expect("failed to build the runtime")
+}
+
+#[test]
+#[should_panic(expected = "injected")]
+fn panic_in_a_task_fails_the_test() {
+    with_node(&[], async |_| drop(tokio::task::spawn_local(async { panic!("injected") }).await));
 }
 
 /// Waits until exactly `count` clients are blocked on keys.

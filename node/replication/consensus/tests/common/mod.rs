@@ -30,6 +30,7 @@ use quoris_env::{
     sync_on_threads,
 };
 use quoris_storage::{Compaction, Disk, LogOptions, MemoryDisk, Meta, RealDisk};
+use quoris_tests::panics::PanicGuard;
 use quoris_types::{GroupId, LogPosition, RaftId};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -79,11 +80,28 @@ pub fn tolerant_timing() -> Timing {
 
 /// Runs a test or a node that blocks its thread, or must share its clock with other threads.
 pub fn run_in_real_time(test: impl Future<Output = ()> + 'static) {
+    block_on(Box::pin(test), /* is_paused */ false);
+}
+
+/// Runs a test whose time advances only while all tasks are idle.
+pub fn run_in_simulated_time(test: impl Future<Output = ()> + 'static) {
+    block_on(Box::pin(test), /* is_paused */ true);
+}
+
+/// Fails if any task panics. The test is boxed so that the runtime is compiled only once.
+fn block_on(test: LocalBoxFuture<'static, ()>, is_paused: bool) {
+    let _panics = PanicGuard::start();
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().build().unwrap();
+    let runtime = builder.enable_all().start_paused(is_paused).build().unwrap();
     LocalSet::new().block_on(&runtime, async {
         tokio::time::timeout(TIMEOUT * 4, test).await.expect("the test finishes in time");
     });
+}
+
+#[test]
+#[should_panic(expected = "injected")]
+fn panic_in_a_task_fails_the_test() {
+    run(async { drop(tokio::spawn(async { panic!("injected") }).await) });
 }
 
 /// Waits until the watched value satisfies `condition`. Panics after [`TIMEOUT`].
