@@ -333,6 +333,17 @@ fn handlers_recognize_keywords_with_the_option_parser() {
     assert!(sources.is_empty(), "use quoris_engine::options in: {sources:#?}");
 }
 
+/// By default, tokio ignores the panic of a spawned task.
+#[test]
+fn async_unit_tests_fail_if_a_task_panics() {
+    let mut sources = Vec::new();
+    collect_sources(&root().join("node"), &mut sources);
+    let option = r#"unhandled_panic = "shutdown_runtime""#;
+    let lacks_option = |line: &str| line.contains("#[tokio::test") && !line.contains(option);
+    sources.retain(|path| read(path).lines().any(lacks_option));
+    assert!(sources.is_empty(), "add `{option}` to each `#[tokio::test]` in: {sources:#?}");
+}
+
 #[test]
 fn every_source_file_has_module_docs() {
     let mut sources = Vec::new();

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
     use crate::NO_LIMIT;
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn canceled_receive_loses_no_input() {
         let (client, mut server) = duplex(64);
         let mut connection = Connection::new(client, NO_LIMIT);
@@ -147,19 +147,19 @@ mod tests {
         Connection::new(client, limit_bytes).pipeline(requests.as_bytes(), count).await
     }
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn pipeline_reads_while_writing_and_skips_pushes() {
         let replies = echo(&">1\r\n+push\r\n:1\r\n".repeat(100), 100, NO_LIMIT).await.unwrap();
         assert_eq!(replies, vec![Reply::Integer(1); 100]);
     }
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn limit_applies_to_the_whole_pipeline() {
         let error = echo(&":1\r\n".repeat(100), 100, 50).await.unwrap_err();
         assert_eq!(error.to_string(), "the reply is longer than 50 bytes");
     }
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn bad_input_is_an_error() {
         for (input, kind) in [
             ("+cut", ErrorKind::UnexpectedEof),
@@ -172,7 +172,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn lines_and_raw_bytes_can_precede_replies() {
         let input = b"\n\n$5\r\nREDIS:1\r\na line above the limit\r\n";
         let mut connection = Connection::new(join(&input[..], sink()), 8);

@@ -60,7 +60,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn task_can_be_spawned_outside_the_local_set() {
         let local_set = LocalSet::new();
         let tasks = local_set.run_until(async { Tasks::start() }).await;

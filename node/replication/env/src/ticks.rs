@@ -47,7 +47,7 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn ticks_coincide_whenever_they_start() {
         let origin = Instant::now();
         set_tick_origin(origin);

@@ -120,7 +120,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn ipv4_and_ipv6_can_bind_the_same_port() {
         let ipv4_listener =
             Tcp.bind((Ipv4Addr::UNSPECIFIED, 0).into()).await.expect("a port is free");

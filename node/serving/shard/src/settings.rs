@@ -298,7 +298,7 @@ mod tests {
         );
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn leader_retries_after_failed_lease_renewals_and_a_lost_proposal() {
         let pending = PendingSettings::new(|_| None, false);
         let (renewals, proposals) = (Cell::new(0), Cell::new(0));

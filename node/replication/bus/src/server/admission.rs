@@ -176,7 +176,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn a_flood_evicts_only_its_own_connections() {
         let admission = Admission::new(Timing::default(), UNAUTHENTICATED_MAX);
         let mut peer = admission.admit([10, 0, 0, 1].into()).await;

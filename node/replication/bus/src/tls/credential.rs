@@ -77,7 +77,7 @@ mod tests {
         to.read_u8().await.is_ok()
     }
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn the_server_must_accept_the_secret_that_the_client_presents() {
         let table: [(&[&str], &[&str], bool); 5] = [
             (&["old"], &["new", "old"], true),
@@ -92,7 +92,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn retiring_a_secret_closes_only_its_connections() {
         let (member, old, new) = (node(&["old", "new"]), node(&["old"]), node(&["new"]));
         let mut from_old = connect(&old, &member).await.unwrap();

@@ -141,7 +141,7 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn unanswered_pings_start_at_a_limited_rate_and_do_not_delay_reachable_peers() {
         let (limits, origin) = (PingLimits::default(), tokio::time::Instant::now());
         let unanswered = async || {

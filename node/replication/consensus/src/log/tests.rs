@@ -150,12 +150,12 @@ impl StoreBuilder<TypeConfig, MetaLogStore, MachineAdapter> for MetaLogStoreBuil
     }
 }
 
-#[tokio::test]
+#[tokio::test(unhandled_panic = "shutdown_runtime")]
 async fn segment_store_passes_openraft_suite() {
     Suite::test_all(SegmentStoreBuilder).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(unhandled_panic = "shutdown_runtime")]
 async fn meta_store_passes_openraft_suite() {
     Suite::test_all(MetaLogStoreBuilder).await.unwrap();
 }
@@ -195,13 +195,13 @@ where
     assert_eq!(entries, expected);
 }
 
-#[tokio::test]
+#[tokio::test(unhandled_panic = "shutdown_runtime")]
 async fn a_synced_log_survives_a_crash() {
     assert_survives_crash(StoreParts::segment_store).await;
     assert_survives_crash(StoreParts::meta_log_store).await;
 }
 
-#[tokio::test]
+#[tokio::test(unhandled_panic = "shutdown_runtime")]
 async fn a_vote_on_a_full_disk_survives_a_crash_with_the_watermark_fallback() {
     for crash_seed in 0..20 {
         let disk = MemoryDisk::new();
@@ -219,7 +219,7 @@ async fn a_vote_on_a_full_disk_survives_a_crash_with_the_watermark_fallback() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(unhandled_panic = "shutdown_runtime")]
 async fn only_a_new_membership_needs_disk_space() {
     let disk = MemoryDisk::new();
     let StoreParts { meta, group, fault, .. } = StoreParts::open(&disk);
@@ -236,7 +236,7 @@ async fn only_a_new_membership_needs_disk_space() {
     store.record(&at(6)).await.unwrap_err();
 }
 
-#[tokio::test]
+#[tokio::test(unhandled_panic = "shutdown_runtime")]
 async fn reads_are_chunked_without_splitting_entries() {
     use futures::StreamExt;
     let mut store = StoreParts::open(&MemoryDisk::new()).segment_store();
@@ -248,7 +248,7 @@ async fn reads_are_chunked_without_splitting_entries() {
     assert_eq!(all, written);
 }
 
-#[tokio::test]
+#[tokio::test(unhandled_panic = "shutdown_runtime")]
 async fn sync_failure_is_reported_and_stops_further_appends() {
     let disk = MemoryDisk::new();
     let parts = StoreParts::open(&disk);
@@ -273,7 +273,7 @@ fn clamp_intersects_ranges() {
     assert!(clamp_range(&(7..), 4..6).is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(unhandled_panic = "shutdown_runtime")]
 async fn replication_gets_no_entries_from_beyond_a_purged_range() {
     async fn check(mut store: impl RaftLogStorage<TypeConfig> + RaftLogReader<TypeConfig>) {
         store.append((0..6).map(|index| entry(1, index, 1)), IOFlushed::noop()).await.unwrap();
@@ -289,7 +289,7 @@ async fn replication_gets_no_entries_from_beyond_a_purged_range() {
     check(super::MemoryLog::new(parts.vote_store, memberships)).await;
 }
 
-#[tokio::test]
+#[tokio::test(unhandled_panic = "shutdown_runtime")]
 async fn stored_log_with_a_gap_is_an_error() {
     let parts = StoreParts::open(&MemoryDisk::new());
     let entries = (0..3).map(|index| entry(1, index, 1));

@@ -56,7 +56,7 @@ impl ApplyBacklog {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn backlog_exists_after_a_start_and_while_a_commit_is_overdue() {
         let backlog = ApplyBacklog::default();
         let applied = |last| move |index| index <= LogIndex(last);

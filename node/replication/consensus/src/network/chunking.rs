@@ -137,7 +137,7 @@ mod tests {
         reassemble(messages).map(|request| request.map_err(|_| ())).collect().await
     }
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn requests_round_trip_in_bounded_messages() {
         let messages: Vec<_> = stream::iter(requests()).flat_map(split).collect().await;
         assert!(
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(reassemble_all(messages).await, expected);
     }
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn unannounced_chunk_ends_the_stream() {
         let messages: Vec<_> = stream::iter(requests()).flat_map(split).collect().await;
         let chunk = |len| wire::AppendRequest { chunk: vec![1; len].into(), ..Default::default() };

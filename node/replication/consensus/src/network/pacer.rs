@@ -104,7 +104,7 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn commit_only_request_waits_for_replies_and_delay() {
         let mut cx = Context::from_waker(Waker::noop());
         let log_bounds = LogBounds::default();
@@ -120,7 +120,7 @@ mod tests {
         assert!(pacer.should_poll(&mut cx, false));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn entries_that_are_not_urgent_wait_for_the_delay_only() {
         let mut cx = Context::from_waker(Waker::noop());
         let log_bounds = LogBounds::default();
@@ -134,7 +134,7 @@ mod tests {
         assert!(pacer.should_poll(&mut cx, true));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn new_entries_are_sent_without_delay() {
         let mut cx = Context::from_waker(Waker::noop());
         let log_bounds = LogBounds::default();

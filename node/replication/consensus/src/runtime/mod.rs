@@ -153,7 +153,7 @@ impl RngScope {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn very_short_sleep_only_yields() {
         let started_at = tokio::time::Instant::now();
         YieldingRuntime::sleep(Duration::from_micros(1)).await;
@@ -162,7 +162,7 @@ mod tests {
         assert!(started_at.elapsed() >= Duration::from_millis(2));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn sleep_until_a_close_deadline_does_not_end_early() {
         let deadline = TokioInstant::now() + Duration::from_micros(1);
         YieldingRuntime::sleep_until(deadline).await;

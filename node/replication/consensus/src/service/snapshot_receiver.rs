@@ -190,7 +190,7 @@ async fn receive_in_memory(
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn transfer_ends_when_the_sender_stalls() {
         let chunk = wire::SnapshotChunk { part: Some(Part::Data(vec![0].into())) };
         let mut inbound = stream::iter([Ok(chunk)]).chain(stream::pending());

@@ -153,7 +153,7 @@ impl fmt::Debug for IncomingSnapshot {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn stalled_consumer_delays_the_producer_once_and_gets_an_incomplete_snapshot() {
         let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
         let mut sender = ChunkSender(Some(sender));

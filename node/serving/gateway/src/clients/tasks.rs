@@ -60,9 +60,10 @@ impl Tasks {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(unhandled_panic = "shutdown_runtime")]
     async fn no_task_starts_after_the_gateway_is_closed() {
-        let local_set = tokio::task::LocalSet::new();
+        let mut local_set = tokio::task::LocalSet::new();
+        local_set.unhandled_panic(tokio::runtime::UnhandledPanic::ShutdownRuntime);
         let (tasks, has_run) = (Tasks::new(), Rc::new(RefCell::new(false)));
         let task = |has_run: Rc<RefCell<bool>>| async move { *has_run.borrow_mut() = true };
         let close = async {

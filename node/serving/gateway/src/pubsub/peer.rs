@@ -356,7 +356,7 @@ mod tests {
         assert_eq!(counts(peer, Kind::Shard), [Some(0); 3]);
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn next_stream_replays_unacknowledged_messages_with_their_age() {
         let peer = &mut new_peer();
         update(peer, true, &[]);
@@ -375,7 +375,7 @@ mod tests {
         assert_eq!((batch.previous, ages, batch.dropped), (2, vec![990, 0], vec![]));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn stalled_node_does_not_delay_publishers() {
         let peer = &mut new_peer();
         update(peer, true, &[]);

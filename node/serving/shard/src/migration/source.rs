@@ -603,7 +603,7 @@ impl TransferChannel {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn read_or_write_paces_the_migration_until_the_shard_is_idle_again() {
         let mut activity = ClientActivity::default();
         for (lookups, last_index) in [(0, 1), (1, 1), (1, 2)] {
