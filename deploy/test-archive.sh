@@ -64,10 +64,10 @@ for program in quoris-node cluster-cli; do
 done
 
 log=$root/tmp/demo.log
-"${run[@]}" /quoris/bin/cluster-cli demo >"$log" &
+"${run[@]}" /quoris/bin/cluster-cli demo >"$log" 2>"$log.err" &
 demo_pid=$!
 until grep -qs Ctrl-C "$log"; do
-    kill -0 "$demo_pid" 2>/dev/null || fail "the demo exited during startup"
+    kill -0 "$demo_pid" 2>/dev/null || fail "the demo exited during startup: $(cat "$log.err")"
     sleep 0.2
 done
 cat "$log"
@@ -84,5 +84,6 @@ replies=$(tr -d '\r' <&3 | paste -sd ' ')
 [ "$replies" = "+OK \$5 hello +OK" ] || fail "unexpected replies to SET, GET and QUIT: $replies"
 
 kill "$demo_pid"
-wait "$demo_pid" || fail "the demo exited with status $? after SIGTERM"
+wait "$demo_pid" || fail "the demo exited with status $? after SIGTERM: $(cat "$log.err")"
+! grep exited "$log.err" || fail "a node crashed"
 echo "test-archive: $archive passed"

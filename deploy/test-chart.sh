@@ -106,6 +106,7 @@ expect_tls_reply() { # PATTERN SERVICE ARGUMENT…
 
 SECONDS=0
 deploy/check.sh
+kubectl get pods --watch --output json >"$SANDBOX/pod-states" &
 chart install
 wait_until_ok "1 shard on 3 nodes" "the cluster was not created"
 log "the cluster is up"
@@ -223,4 +224,7 @@ resize 6 || fail "a scale-out was refused"
 if resize 1 || ! grep -q "may still own slots" "$error_log"; then
     fail "the removal of cluster members was not refused"
 fi
+
+# A panic aborts the process, and Kubernetes restarts the container.
+! grep -E '"exitCode": 13[2-69]' "$SANDBOX/pod-states" || fail "a container aborted or had a segmentation fault"
 log ok

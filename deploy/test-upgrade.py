@@ -9,6 +9,7 @@ same digest.
 
 import contextlib
 import pathlib
+import signal
 import socket
 import subprocess
 import sys
@@ -58,7 +59,7 @@ class Node:
         self.dir = pathlib.Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
         self.port, self.bus_port, self.standalone_port = (free_port(cleanup) for _ in range(3))
         self.address, self.admin, self.rounds = f"127.0.0.1:{self.port}", connect(self.port), 0
-        cleanup.callback(lambda: (self.process.kill(), self.process.wait()))
+        cleanup.callback(self.kill)
         self.start(binaries)
 
     def command(self, binaries):
@@ -73,6 +74,10 @@ class Node:
     def stop(self):
         self.process.terminate()
         assert self.process.wait(TIMEOUT_SECONDS) == 0
+
+    def kill(self):
+        self.process.kill()
+        assert self.process.wait() in (0, -signal.SIGKILL), f"{self.address} has crashed"
 
     def files(self):
         return {path: path.read_bytes() for path in self.dir.rglob("*") if path.is_file()}

@@ -25,11 +25,15 @@ fail() {
 }
 
 error_log=$(mktemp)
+exits=$(mktemp)
+docker events --filter event=die --filter image=quoris:latest >"$exits" &
+events_pid=$!
 cleanup() {
+    kill "$events_pid" || true
     compose down --volumes --timeout 20 >/dev/null 2>&1 || true
     for machine in 1 2 3; do on_machine "$machine" down --volumes --timeout 1 >/dev/null 2>&1 || true; done
     docker rm --force quoris-test-plain >/dev/null 2>&1 || true
-    rm -f "$error_log"
+    rm -f "$error_log" "$exits"
 }
 trap cleanup EXIT
 
@@ -197,9 +201,13 @@ file=../compose.yaml
 compose up --detach
 eventually env -u QUORIS_PASSWORD deploy/rootfs/system/bin/cluster-cli check redis://127.0.0.1:7608/1
 eventually curl --fail --silent http://127.0.0.1:7508/metrics
+! compose logs --no-color | grep "exited.*(signal" || fail "a node of the demo crashed"
 log "ok, the demo is reachable through its published ports"
 
 docker run --detach --rm --name quoris-test-plain quoris:latest >/dev/null
 eventually docker exec quoris-test-plain cluster-cli ping 127.0.0.1:6379
 expect_rejected DENIED -h "$(docker inspect --format '{{.NetworkSettings.Networks.bridge.IPAddress}}' quoris-test-plain)"
 log "ok, the image is in protected mode"
+
+# A panic aborts the process, and Docker restarts the container.
+! grep -E 'exitCode=13[2-69]' "$exits" || fail "a container aborted or had a segmentation fault"

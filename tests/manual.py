@@ -15,6 +15,7 @@ node on port 7400 gets the demo cluster.
 - Read-only commands are retried until their output matches. So are commands that fail because the
   cluster is still bootstrapping.
 - Confirmation prompts are answered with "yes".
+- A page fails if a node panics, aborts or has a segmentation fault.
 
 Set SHOW in the environment to print every command and its output.
 """
@@ -25,6 +26,7 @@ import os
 import pathlib
 import re
 import select
+import shutil
 import socket
 import struct
 import subprocess
@@ -48,6 +50,19 @@ EXIT_MARKER = "--- exit code"
 SHELL_SETUP = """redis-cli() {
     if ((BASH_SUBSHELL)); then command redis-cli "$@"; else FAKETTY=1 command redis-cli "$@"; fi
 }"""
+
+# Records how each node ends, however the page starts it. The demo reports the signal itself.
+NODE_WRAPPER = """#!/bin/sh
+'{}' "$@"
+status=$?
+echo "quoris-node $* ended with status $status" >>/var/log/exits
+exit $status
+"""
+CRASH = re.compile(r"^thread '.* panicked at .*\n.*|^.*(?:ended with status 13[2-69]|\(SIG(?:ABRT|SEGV|BUS|ILL)\)).*", re.M)
+ALLOWED_CRASHES = {
+    # The page shows the recovery from this panic, and the abort that follows it.
+    "disaster-recovery.md": ("DEBUG ABORT-ON-APPLY", "status 134"),
+}
 
 
 def commands(page):
@@ -172,9 +187,25 @@ def set_up_namespaces():
         os.mkdir(f"/var/{name}")
 
 
+def wrap_node_binary():
+    wrapper = pathlib.Path("/var/bin/quoris-node")
+    wrapper.parent.mkdir()
+    wrapper.write_text(NODE_WRAPPER.format(shutil.which("quoris-node")))
+    wrapper.chmod(0o755)
+    os.environ["PATH"] = f"{wrapper.parent}:{os.environ['PATH']}"
+
+
+def find_crashes(page):
+    var = pathlib.Path("/var")
+    logs = [log for log in [*var.glob("log/*"), *var.glob("tmp/*/*.log")] if log.is_file()]
+    crashes = [crash for log in logs for crash in CRASH.findall(log.read_text(errors="replace"))]
+    return [crash for crash in crashes if not crash.endswith(ALLOWED_CRASHES.get(page.name, ()))]
+
+
 def test_page(page):
     """Runs all commands of a page inside fresh namespaces. Returns the process exit code."""
     set_up_namespaces()
+    wrap_node_binary()
     os.mkdir("/var/tmp/reader")
     terminal = Terminal("/var/tmp/reader")
     name, steps = os.path.relpath(page, ROOT), list(commands(page))
@@ -186,6 +217,9 @@ def test_page(page):
             expected_text = "\n".join(expected) or "success"
             print(f"{name}:{number}: $ {command}\n\nactual:\n\n{failure}\n\nexpected:\n\n{expected_text}\n")
             return 1
+    if crashes := find_crashes(page):
+        print(f"{name}: a node crashed:", *crashes, sep="\n")
+        return 1
     print(f"{name}: {len(steps)} commands passed")
     return 0
 
