@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 
@@ -13,7 +14,13 @@ use crate::ports::free_port;
 use crate::subprocess::{ProcessOutput, kill, run_command};
 use crate::{binaries, wait};
 
+const SIGKILL: i32 = 9;
+const SIGTERM: i32 = 15;
+
 /// A node whose data directory and ports persist across restarts. Dropping it kills the process.
+///
+/// Every method that ends a process fails the test if that process has panicked, aborted or had a
+/// segmentation fault. See [`Node::allow_crash`].
 #[derive(Debug)]
 pub struct Node {
     dir: TempDir,
@@ -27,6 +34,10 @@ pub struct Node {
     /// An optional wrapper command, such as `taskset -c 0`.
     launcher: Vec<String>,
     process: Option<Child>,
+    /// The length of the log when the process was started.
+    log_start: usize,
+    /// The text in the output of a process that may crash.
+    allowed_crash: Option<&'static str>,
 }
 
 impl Node {
@@ -72,6 +83,8 @@ impl Node {
             arguments: arguments.iter().map(ToString::to_string).collect(),
             launcher: launcher.iter().map(ToString::to_string).collect(),
             process: None,
+            log_start: 0,
+            allowed_crash: None,
         }
     }
 
@@ -103,7 +116,26 @@ impl Node {
 
     /// Runs the node until it exits by itself, for example because it refuses to start.
     pub fn run_until_exit(&self) -> ProcessOutput {
-        run_command(self.command(), "")
+        let output = run_command(self.command(), "");
+        assert_no_crash(self.find_crash(output.signal, &output.stderr));
+        output
+    }
+
+    /// Tolerates the crash of a process that has printed `message`.
+    pub fn allow_crash(&mut self, message: &'static str, _reason: &str) {
+        self.allowed_crash = Some(message);
+    }
+
+    /// Describes the crash, if any, of a process that has ended. A panic goes to stderr whatever the
+    /// `logfile`, and counts even if the process was killed before it could abort.
+    fn find_crash(&self, signal: Option<i32>, output: &str) -> Option<String> {
+        let is_panic = |line: &str| line.starts_with("thread '") && line.contains(" panicked at ");
+        let has_crashed =
+            output.lines().any(is_panic) || !matches!(signal, None | Some(SIGKILL | SIGTERM));
+        let is_allowed = self.allowed_crash.is_some_and(|message| output.contains(message));
+        (has_crashed && !is_allowed).then(|| {
+            format!("the node on port {} crashed (signal {signal:?}):\n{output}", self.port)
+        })
     }
 
     /// Sets the wrapper command for the next start.
@@ -147,8 +179,7 @@ impl Node {
         self.process.as_mut().is_some_and(|process| matches!(process.try_wait(), Ok(Some(_))))
     }
 
-    /// Builds the command line that starts the node.
-    pub fn command(&self) -> Command {
+    fn command(&self) -> Command {
         let mut command = match &self.launcher[..] {
             [] => Command::new(binaries::node()),
             [program, rest @ ..] => {
@@ -167,14 +198,20 @@ impl Node {
         command
     }
 
-    /// Starts the stopped node and waits until it answers `PING`.
-    pub fn restart(&mut self) {
+    /// Starts the stopped node without waiting for it.
+    pub fn spawn(&mut self) {
         assert!(self.process.is_none(), "the node is already running");
+        self.log_start = self.log().len();
         let log = File::options().create(true).append(true).open(self.dir.path().join("log"));
         let log = log.expect("failed to open the log file");
         let mut command = self.command();
         command.stdout(log.try_clone().expect("failed to clone the log file handle")).stderr(log);
         self.process = Some(command.spawn().expect("failed to start quoris-node"));
+    }
+
+    /// Starts the stopped node and waits until it answers `PING`.
+    pub fn restart(&mut self) {
+        self.spawn();
         let address = self.address();
         wait::until("the node replies to PING", || {
             assert!(!self.has_exited(), "the node exited: {}", self.log());
@@ -185,10 +222,18 @@ impl Node {
 
     /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            process.kill().expect("failed to kill the node");
-            process.wait().expect("failed to wait for the node");
-        }
+        assert_no_crash(self.kill_and_find_crash());
+    }
+
+    /// Like [`Node::kill`], but returns the description of a crash instead of failing the test.
+    #[must_use]
+    pub fn kill_and_find_crash(&mut self) -> Option<String> {
+        let mut process = self.process.take()?;
+        process.kill().expect("failed to kill the node");
+        let status = process.wait().expect("failed to wait for the node");
+        // A test may have truncated the log.
+        let log = self.log();
+        self.find_crash(status.signal(), log.get(self.log_start..).unwrap_or(&log))
     }
 
     /// Sends a signal, such as `-TERM`. `-STOP` has taken effect when this returns.
@@ -216,7 +261,7 @@ impl Node {
         kill("-TERM", &id);
         let status =
             self.process.as_mut().and_then(wait::for_exit).ok_or(io::ErrorKind::TimedOut)?;
-        self.process = None;
+        self.kill();
         Ok(status)
     }
 
@@ -233,7 +278,8 @@ impl Node {
     /// A background thread writes the log, so a line can appear after the reply to the request
     /// that caused it. Use [`Node::wait_for_log`] to assert that a line is present.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+        let log = std::fs::read(self.dir.path().join("log")).unwrap_or_default();
+        String::from_utf8_lossy(&log).into_owned()
     }
 }
 
@@ -243,6 +289,12 @@ impl Drop for Node {
         if std::thread::panicking() {
             eprintln!("--- log of the node on port {} ---\n{}", self.port, self.log());
         }
+    }
+}
+
+fn assert_no_crash(crash: Option<String>) {
+    if let Some(crash) = crash.filter(|_| !std::thread::panicking()) {
+        panic!("{crash}");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Command};
 
 use crate::{binaries, prerequisite::require, wait};
@@ -13,6 +14,7 @@ pub struct ProcessOutput {
     pub program: String,
     /// The exit code, or `None` if a signal killed the process.
     pub code: Option<i32>,
+    pub signal: Option<i32>,
     pub stdout: String,
     pub stderr: String,
 }
@@ -84,6 +86,7 @@ impl Process {
         Some(ProcessOutput {
             program: self.program.clone(),
             code: status.code(),
+            signal: status.signal(),
             stdout: read_all(&self.stdout),
             stderr: read_all(&self.stderr),
         })

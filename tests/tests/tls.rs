@@ -3,11 +3,10 @@
 //!
 //! Exit code of `cluster-cli` checked here: 6 (degraded).
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::sync::Arc;
 
 use quoris_tests::certificates::Authority;
@@ -83,8 +82,6 @@ impl Certificates {
 struct TlsNode {
     port: u16,
     admin_port: u16,
-    log: PathBuf,
-    process: Child,
     _node: Node,
 }
 
@@ -108,35 +105,8 @@ impl TlsNode {
             ]
             .concat(),
         );
-        let log = node.dir().join("log");
-        let file = File::create(&log).expect("failed to create the file");
-        let process = node
-            .command()
-            .stdout(file.try_clone().expect("failed to clone the file handle"))
-            .stderr(file)
-            .spawn();
-        TlsNode {
-            port,
-            admin_port,
-            log,
-            process: process.expect("failed to start quoris-node"),
-            _node: node,
-        }
-    }
-}
-
-impl Drop for TlsNode {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        if std::thread::panicking() {
-            eprintln!(
-                "--- {} ---\n{}",
-                self.port,
-                fs::read_to_string(&self.log).unwrap_or_default()
-            );
-        }
+        node.spawn();
+        TlsNode { port, admin_port, _node: node }
     }
 }
 

@@ -271,7 +271,9 @@ impl Deployment {
 
     /// Stops all nodes and copies their logs and data into `dir`, one directory per address.
     pub fn save(&mut self, dir: &Path) {
-        self.hosts.iter_mut().for_each(|host| host.node.kill());
+        for crash in self.hosts.iter_mut().filter_map(|host| host.node.kill_and_find_crash()) {
+            self.cli.note(crash);
+        }
         for Host { node, .. } in &self.hosts {
             let mut copy = Command::new("cp");
             copy.arg("-r").arg(node.dir()).arg(dir.join(node.address().to_string()));

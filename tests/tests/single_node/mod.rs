@@ -10,6 +10,7 @@ mod blocking_introspection;
 mod cache;
 mod command_lines;
 mod command_table;
+mod crash_detection;
 mod differences;
 mod directives;
 mod functions;

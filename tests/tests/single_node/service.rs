@@ -11,7 +11,7 @@ use quoris_tests::client::{query, query_text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port_range;
-use quoris_tests::subprocess::{Process, run};
+use quoris_tests::subprocess::run;
 use quoris_tests::wait;
 
 fn mode(path: &Path) -> u32 {
@@ -93,10 +93,10 @@ fn unix_socket_forwards_and_survives_a_crash() {
 
 #[test]
 fn port_0_with_a_unix_socket_opens_no_client_port() {
-    let node = Node::prepare(&[], &["--port", "0", "--unixsocket", "socket"]);
-    let mut process = Process::spawn(node.command(), "");
+    let mut node = Node::prepare(&[], &["--port", "0", "--unixsocket", "socket"]);
+    node.spawn();
     let port = wait::until("the socket answers", || {
-        assert!(process.try_finish().is_none(), "the node has exited");
+        assert!(!node.has_exited(), "the node has exited");
         let info = call_on_socket(&node, "INFO server");
         info.lines().find_map(|line| line.strip_prefix("tcp_port:")?.parse::<u16>().ok())
     });

@@ -4,7 +4,7 @@ use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::proxy::MUTE;
-use quoris_tests::subprocess::{Process, cli};
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use super::{ARGUMENTS, Client, Shard, shards};
@@ -135,7 +135,10 @@ fn transaction_across_shards_that_stalls_a_leader_is_not_sent_to_the_next() {
 
 #[test]
 fn leader_that_panics_reports_the_running_request() {
-    let shard = Shard::start(&["--enable-debug-command", "yes"]);
+    let mut shard = Shard::start(&["--enable-debug-command", "yes"]);
+    for node in &mut shard.cluster.nodes {
+        node.allow_crash("DEBUG ABORT-ON-APPLY", "the report of this panic is under test");
+    }
     let mut client = shard.connect();
     client.send("DEBUG ABORT-ON-APPLY");
     shard.cluster.nodes[shard.gateway].wait_for_log("has stalled or crashed its leader");
@@ -158,10 +161,10 @@ fn request_is_not_sent_again_after_two_leader_crashes() {
     wait::until("the script runs", || is_busy().then_some(()));
     leader.kill();
     // `Node::restart` would wait for a reply other than `BUSY`.
-    let second_leader = Process::spawn(leader.command(), "");
+    leader.spawn();
     wait::until("the script runs again", || is_busy().then_some(()));
-    drop(second_leader);
-    let _third_leader = Process::spawn(leader.command(), "");
+    leader.kill();
+    leader.spawn();
     let reply = client.read(1);
     assert!(reply.starts_with("TRYAGAIN") && reply.contains("two leaders failed"), "{reply}");
     assert_eq!(client.call("RPUSH k job"), "1");

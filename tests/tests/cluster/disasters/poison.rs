@@ -3,7 +3,7 @@
 use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
-use quoris_tests::subprocess::{Process, cli};
+use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use super::{
@@ -13,20 +13,22 @@ use super::{
 
 /// Restarts crashed nodes, as a service manager does, until `is_done`.
 fn supervise(cluster: &mut Cluster, is_done: impl Fn(&Cluster) -> bool) {
-    let mut processes: Vec<Option<Process>> = cluster.nodes.iter().map(|_| None).collect();
+    let mut has_crashed = vec![false; cluster.nodes.len()];
     wait::until("the nodes stay up", || {
-        for (node, process) in cluster.nodes.iter_mut().zip(&mut processes) {
-            if node.has_exited() || process.as_mut().is_some_and(|it| it.try_finish().is_some()) {
+        for (node, has_crashed) in cluster.nodes.iter_mut().zip(&mut has_crashed) {
+            node.allow_crash("DEBUG ABORT-ON-APPLY", "the recovery from this panic is under test");
+            if node.has_exited() {
+                *has_crashed = true;
                 node.kill();
-                *process = Some(Process::spawn(node.command(), ""));
+                node.spawn();
             }
         }
         is_done(cluster).then_some(())
     });
     // Safe mode survives a restart.
-    for (node, process) in cluster.nodes.iter_mut().zip(processes) {
-        if process.is_some() {
-            drop(process);
+    for (node, has_crashed) in cluster.nodes.iter_mut().zip(has_crashed) {
+        if has_crashed {
+            node.kill();
             node.restart();
         }
     }
