@@ -7,6 +7,8 @@ use std::time::Duration;
 use quoris_client::{BlockingConnection, NO_LIMIT};
 use quoris_resp::Reply;
 
+use crate::wait;
+
 /// The timeout for connecting and for each read and write.
 const TIMEOUT: Duration = Duration::from_mins(2);
 
@@ -126,6 +128,20 @@ pub fn text(reply: &Reply) -> String {
     }
 }
 
+/// Like [`text`], for any reply: `[1 nil {key value}]`.
+pub fn describe(reply: &Reply) -> String {
+    let join =
+        |parts: &mut dyn Iterator<Item = &Reply>| parts.map(describe).collect::<Vec<_>>().join(" ");
+    match reply {
+        Reply::Null => "nil".to_owned(),
+        Reply::Map(pairs) => format!("{{{}}}", join(&mut pairs.iter().flat_map(|(a, b)| [a, b]))),
+        _ => match reply.as_slice() {
+            Some(parts) => format!("[{}]", join(&mut parts.iter())),
+            None => text(reply),
+        },
+    }
+}
+
 /// Like [`query`], but returns the reply as text and panics on I/O errors.
 pub fn query_text(address: SocketAddr, line: &str) -> String {
     text(&query(address, line).expect("the server replies"))
@@ -135,4 +151,10 @@ pub fn query_text(address: SocketAddr, line: &str) -> String {
 pub fn info<T: std::str::FromStr>(address: SocketAddr, field: &str) -> Option<T> {
     let info = text(&query(address, "INFO").ok()?);
     info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?.parse().ok()
+}
+
+/// Waits until a numeric `INFO` field has this value.
+pub fn wait_for_field(address: SocketAddr, field: &str, value: u64) {
+    let has_value = || info(address, field) == Some(value);
+    wait::until(&format!("{field} is {value}"), || has_value().then_some(()));
 }

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use crate::client::{query, text};
 use crate::ports::free_port;
 use crate::prerequisite::Product;
-use crate::subprocess::run;
+use crate::subprocess::run_command;
 use crate::wait;
 
 /// A redis-server without persistence, stopped when dropped.
@@ -58,6 +58,10 @@ impl Redis {
     pub fn address(&self) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], self.port))
     }
+
+    pub fn pid(&self) -> u32 {
+        self.process.id()
+    }
 }
 
 impl Drop for Redis {
@@ -65,6 +69,27 @@ impl Drop for Redis {
         self.process.kill().expect("failed to kill the server");
         self.process.wait().expect("failed to wait for the server");
     }
+}
+
+/// Starts `count` servers and joins them with `redis-cli --cluster create`, with `replicas` for each
+/// master.
+pub fn start_cluster(product: Product, count: usize, replicas: usize) -> Vec<Redis> {
+    let start = |_| {
+        let port = free_port().to_string();
+        Redis::start_product(product, &["--cluster-enabled", "yes", "--cluster-port", &port])
+    };
+    let servers: Vec<Redis> = (0..count).map(start).collect();
+    let mut create = Command::new("redis-cli");
+    create.args(["--cluster", "create", "--cluster-yes", "--cluster-replicas"]);
+    create.arg(replicas.to_string()).args(servers.iter().map(|it| it.address().to_string()));
+    run_command(create, "").success();
+    for server in &servers {
+        wait::until("the cluster serves all slots", || {
+            let info = text(&query(server.address(), "CLUSTER INFO").ok()?);
+            info.contains("cluster_state:ok").then_some(())
+        });
+    }
+    servers
 }
 
 /// A Redis Cluster of three masters without replicas.
@@ -75,25 +100,8 @@ pub struct RedisCluster {
 }
 
 impl RedisCluster {
-    /// Starts three servers and joins them with `redis-cli --cluster create`.
     pub fn start() -> RedisCluster {
-        let start = |_| {
-            let port = free_port().to_string();
-            Redis::start(&["--cluster-enabled", "yes", "--cluster-port", &port])
-        };
-        let masters: Vec<Redis> = (0..3).map(start).collect();
-        let addresses: Vec<String> = masters.iter().map(|it| it.address().to_string()).collect();
-        let mut arguments = vec!["--cluster", "create"];
-        arguments.extend(addresses.iter().map(String::as_str));
-        arguments.push("--cluster-yes");
-        run("redis-cli", &arguments, "").success();
-        for master in &masters {
-            wait::until("the cluster serves all slots", || {
-                let info = text(&query(master.address(), "CLUSTER INFO").ok()?);
-                info.contains("cluster_state:ok").then_some(())
-            });
-        }
-        RedisCluster { masters }
+        RedisCluster { masters: start_cluster(Product::Redis7, 3, /* replicas */ 0) }
     }
 
     /// Returns a hash tag whose slot belongs to the given master.

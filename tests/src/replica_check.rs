@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use quoris_resp::{Reply, encode_command};
 
 use crate::client::{RespConnection, text};
+use crate::seeds::Random;
 
 /// Writes that are nondeterministic or unknown to older Redis versions, so the replication stream
 /// must translate them.
@@ -89,17 +90,11 @@ const TEMPLATES: [&str; 48] = [
 
 /// A seeded generator of random writes.
 #[derive(Debug)]
-pub struct RandomWrites(u64);
+pub struct RandomWrites(Random);
 
 impl RandomWrites {
     pub fn new(seed: u64) -> RandomWrites {
-        RandomWrites(seed)
-    }
-
-    fn random_below(&mut self, end: usize) -> usize {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) as usize % end
+        RandomWrites(Random(seed))
     }
 
     /// Sends `count` writes as one pipeline. Error replies, which depend on the keys' contents, are
@@ -110,13 +105,9 @@ impl RandomWrites {
     pub fn send(&mut self, conn: &mut RespConnection, count: usize) -> std::io::Result<()> {
         let mut requests = Vec::new();
         for _ in 0..count {
-            let template = TEMPLATES[self.random_below(TEMPLATES.len())];
+            let template = TEMPLATES[self.0.below(TEMPLATES.len())];
             let digit = |character| {
-                if character == '#' {
-                    char::from(b'0' + self.random_below(10) as u8)
-                } else {
-                    character
-                }
+                if character == '#' { char::from(b'0' + self.0.below(10) as u8) } else { character }
             };
             let request: String = template.chars().map(digit).collect();
             encode_command(

@@ -1,4 +1,4 @@
-//! The environment variables that select the runs of randomized tests.
+//! The environment variables that select the runs of randomized tests, and their generator.
 
 use std::ops::Range;
 
@@ -20,6 +20,18 @@ pub fn count(name: &str, default: u64) -> u64 {
 pub fn range(first: u64, seed_count: u64) -> Range<u64> {
     let first = number("FROM").unwrap_or(first);
     first..first + count("SEEDS", seed_count)
+}
+
+/// A linear congruential generator, so that no update of a dependency changes the run of a seed.
+#[derive(Debug)]
+pub struct Random(pub u64);
+
+impl Random {
+    pub fn below(&mut self, bound: usize) -> usize {
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) as usize % bound
+    }
 }
 
 fn number(name: &str) -> Option<u64> {

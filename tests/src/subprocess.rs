@@ -1,7 +1,8 @@
 //! Runs a subprocess and captures its output.
 
 use std::fs::File;
-use std::io::{Read as _, Seek as _, Write as _};
+use std::io::{Seek as _, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Command};
 
@@ -49,11 +50,7 @@ pub fn cli(arguments: &[&str]) -> ProcessOutput {
 
 /// Runs `command` with `input` as its stdin. Panics if it does not exit in time.
 pub fn run_command(command: Command, input: &str) -> ProcessOutput {
-    let mut process = Process::spawn(command, input);
-    wait::try_until(|| process.try_finish()).unwrap_or_else(|| {
-        let (out, err) = (read_all(&process.stdout), read_all(&process.stderr));
-        panic!("{} did not exit\nstdout: {out}\nstderr: {err}", process.program);
-    })
+    Process::spawn(command, input).finish()
 }
 
 /// A running process whose output is captured. Dropping it kills the process with SIGKILL.
@@ -78,6 +75,22 @@ impl Process {
         }
         let child = result.unwrap_or_else(|error| panic!("{program}: {error}"));
         Process { program, child, stdout, stderr }
+    }
+
+    /// Sends a signal, such as `-INT`.
+    pub fn signal(&self, name: &str) {
+        kill(name, &self.child.id().to_string());
+    }
+
+    /// Returns the stdout and then the stderr so far.
+    pub fn output(&self) -> String {
+        read_all(&self.stdout) + &read_all(&self.stderr)
+    }
+
+    /// Waits until the process exits. Panics on timeout.
+    pub fn finish(&mut self) -> ProcessOutput {
+        wait::try_until(|| self.try_finish())
+            .unwrap_or_else(|| panic!("{} did not exit:\n{}", self.program, self.output()))
     }
 
     /// Returns the output if the process has exited.
@@ -108,9 +121,9 @@ fn file_with(text: &str) -> File {
     file
 }
 
-fn read_all(mut file: &File) -> String {
-    let mut bytes = Vec::new();
-    file.rewind().expect("failed to rewind the file");
-    file.read_to_end(&mut bytes).expect("failed to read the file");
+/// Keeps the offset of the file, which a running process shares.
+fn read_all(file: &File) -> String {
+    let mut bytes = vec![0; file.metadata().expect("the file is open").len() as usize];
+    file.read_exact_at(&mut bytes, 0).expect("failed to read the file");
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -306,7 +306,7 @@ fn blocked_client_is_redirected_when_slot_migrates() {
         wait_until_blocked(&server, 1).await;
         unaffected.send(b"BLPOP bar 0\r\n").await;
         wait_until_blocked(&server, 2).await;
-        server.gateway.set_routes(Rc::new(SplitRoutes(8192)));
+        server.gateway.set_routes(Rc::new(SplitRoutes { slot: 8192, has_leader: true }));
         redirected.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         redirected.assert_reply("RPUSH bar v", ":1\r\n").await;
         unaffected.expect("*2\r\n$3\r\nbar\r\n$1\r\nv\r\n").await;

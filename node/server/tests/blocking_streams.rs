@@ -350,7 +350,7 @@ fn blocked_client_is_redirected_when_slot_changes_owner() {
             blocked_client(&server, "XREADGROUP GROUP g c BLOCK 0 STREAMS foo >", 2).await;
         let mut unaffected = blocked_client(&server, "XREAD BLOCK 0 STREAMS bar $", 3).await;
         // Slots from 8192 on now belong to another node.
-        server.gateway.set_routes(Rc::new(SplitRoutes(8192)));
+        server.gateway.set_routes(Rc::new(SplitRoutes { slot: 8192, has_leader: true }));
         reader.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         consumer.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";

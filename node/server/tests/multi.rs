@@ -213,7 +213,7 @@ fn transaction_is_limited_to_one_slot() {
         let mut client = Client::connect(&server).await;
         client.assert_reply("PING", "+PONG\r\n").await;
         // foo is in slot 12182, bar in 5061, hello in 866.
-        server.gateway.set_routes(Rc::new(SplitRoutes(8192)));
+        server.gateway.set_routes(Rc::new(SplitRoutes { slot: 8192, has_leader: true }));
         client.assert_reply("WATCH foo", "-MOVED 12182 10.0.0.9:7009\r\n").await;
         client.assert_reply("MULTI", "+OK\r\n").await;
         client.assert_reply("SET bar 1", "+QUEUED\r\n").await;

@@ -215,7 +215,7 @@ fn shard_channels_are_routed_by_slot() {
         // After a write, the node has loaded its topology and will not overwrite the test's routes.
         publisher.assert_reply("SET bar 1", "+OK\r\n").await;
         // foo is in slot 12182, bar in 5061.
-        server.gateway.set_routes(Rc::new(SplitRoutes(6000)));
+        server.gateway.set_routes(Rc::new(SplitRoutes { slot: 6000, has_leader: true }));
         let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         let moved = "-MOVED 12182 10.0.0.9:7009\r\n";
         subscriber.assert_reply("SSUBSCRIBE bar foo", cross_slot).await;
@@ -232,7 +232,7 @@ fn shard_channels_are_routed_by_slot() {
         subscriber.expect(&messages.concat()).await;
         // Regular channels are not routed by slot.
         publisher.assert_reply("PUBLISH foo 1", ":0\r\n").await;
-        server.gateway.set_routes(Rc::new(SplitRoutes(5000)));
+        server.gateway.set_routes(Rc::new(SplitRoutes { slot: 5000, has_leader: true }));
         let confirmations = [
             resp_array(&["sunsubscribe", "bar", ":1"]),
             resp_array(&["sunsubscribe", "{bar}1", ":0"]),

@@ -2,39 +2,7 @@
 
 use std::rc::Rc;
 
-use quoris_cluster::Route;
-use quoris_engine::Slot;
-use quoris_gateway::Routes;
-
-use crate::support::{Client, with_node};
-
-/// Test routing: slots below `slot` are local, and the rest redirect to 10.0.0.9:7009.
-struct SplitRoutes {
-    slot: u16,
-    has_leader: bool,
-}
-
-impl Routes for SplitRoutes {
-    fn is_single_shard(&self) -> bool {
-        false
-    }
-
-    fn owns(&self, slot: Slot) -> bool {
-        self.has_leader && slot.number() < self.slot
-    }
-
-    fn route_slot(&self, slot: Slot, is_leader: bool, _: bool, _: bool) -> Route {
-        match (slot.number() < self.slot, self.has_leader && is_leader) {
-            (true, true) => Route::Local,
-            (true, false) => Route::LeaderUnknown,
-            (false, _) => Route::Moved { host: "10.0.0.9".to_owned(), port: 7009 },
-        }
-    }
-
-    fn client_address(&self, _: u64, _: bool) -> Option<(String, u16)> {
-        None
-    }
-}
+use crate::support::{Client, SplitRoutes, with_node};
 
 #[test]
 fn remote_slots_get_moved_and_mixed_slots_get_crossslot() {

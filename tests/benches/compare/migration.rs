@@ -45,7 +45,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         command
     })?;
     drop(quoris);
-    let redis = RedisCluster::start(3, /* replicas */ 0)?;
+    let redis = RedisCluster::start(3, /* replicas */ 0);
     let ids: Result<Vec<String>> =
         redis.addresses.iter().map(|node| Ok(text(&query(*node, "CLUSTER MYID")?))).collect();
     let ids = ids?;

@@ -123,7 +123,7 @@ pub fn idle() -> Result<()> {
             let cluster = Cluster::start(count / 3, 3, &[]);
             idle_cores(|| cpu_time(&cluster.nodes))
         };
-        let redis = RedisCluster::start(count, /* replicas */ 2)?;
+        let redis = RedisCluster::start(count, /* replicas */ 2);
         let redis = idle_cores(|| redis.cpu_time());
         report!("| {count} | {quoris:.3} cores | {redis:.3} cores | **{:.1}×** |", quoris / redis);
     }

@@ -6,10 +6,11 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use quoris_tests::client::{query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
+use quoris_tests::oracle::{Redis, start_cluster};
 use quoris_tests::ports::free_port;
 use quoris_tests::prerequisite::Product;
 use quoris_tests::wait;
@@ -154,11 +155,6 @@ pub fn peer_in_zones(
     Ok(server)
 }
 
-/// The newest redis-server that is installed.
-pub fn redis_program() -> OsString {
-    Product::Redis8.program().into()
-}
-
 fn peer_process(
     (product, durability): (Product, Durability),
     port: u16,
@@ -274,57 +270,16 @@ pub fn version_of(product: Product) -> Result<String> {
 /// A Redis Cluster without persistence.
 pub struct RedisCluster {
     pub addresses: Vec<SocketAddr>,
-    processes: Vec<Child>,
-    dirs: Vec<TempDir>,
+    servers: Vec<Redis>,
 }
 
 impl RedisCluster {
     pub fn cpu_time(&self) -> Duration {
-        self.processes.iter().map(|process| cpu_time_of(process.id())).sum()
+        self.servers.iter().map(|server| cpu_time_of(server.pid())).sum()
     }
 
-    pub fn start(nodes: usize, replicas: usize) -> Result<RedisCluster> {
-        let mut cluster =
-            RedisCluster { addresses: Vec::new(), processes: Vec::new(), dirs: Vec::new() };
-        for _ in 0..nodes {
-            let (dir, port, bus) = (TempDir::new()?, free_port(), free_port());
-            let mut command = Command::new(redis_program());
-            command.args(["--port", &port.to_string(), "--cluster-port", &bus.to_string()]);
-            command.args(["--bind", "127.0.0.1"]);
-            command.args(["--save", "", "--appendonly", "no", "--cluster-enabled", "yes"]);
-            command.arg("--dir").arg(dir.path()).stdout(Stdio::null());
-            cluster.processes.push(command.spawn().context("start redis-server")?);
-            let address = SocketAddr::from(([127, 0, 0, 1], port));
-            wait::until("redis-server replies", || query(address, "PING").ok());
-            cluster.addresses.push(address);
-            cluster.dirs.push(dir);
-        }
-        let mut create = Command::new("redis-cli");
-        create.args([
-            "--cluster",
-            "create",
-            "--cluster-yes",
-            "--cluster-replicas",
-            &replicas.to_string(),
-        ]);
-        create.args(cluster.addresses.iter().map(SocketAddr::to_string));
-        let output = create.output().context("start redis-cli")?;
-        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-        wait::until("the cluster of redis-server serves all slots", || {
-            let is_ok = |node: &SocketAddr| {
-                query(*node, "CLUSTER INFO").is_ok_and(|info| text(&info).contains("state:ok"))
-            };
-            cluster.addresses.iter().all(is_ok).then_some(())
-        });
-        Ok(cluster)
-    }
-}
-
-impl Drop for RedisCluster {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+    pub fn start(nodes: usize, replicas: usize) -> RedisCluster {
+        let servers = start_cluster(Product::Redis8, nodes, replicas);
+        RedisCluster { addresses: servers.iter().map(Redis::address).collect(), servers }
     }
 }

@@ -5,14 +5,14 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quoris_tests::client::{RespConnection, info, query, query_text, text};
+use quoris_tests::client::{info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::{Node, copy_dir};
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
-use super::copy_data_dir;
 use super::wiped::lost_writes;
+use super::{copy_data_dir, wait_until_replicated};
 
 const ARGUMENTS: [&str; 4] = ["--cluster-node-timeout", "2000", "--aof-segment-size", "16kb"];
 
@@ -27,18 +27,6 @@ fn set_key(cluster: &Cluster, value: &str) {
     wait::until("the write is acknowledged", || {
         let leader = cluster.nodes[cluster.leader_of("key")].address();
         (text(&query(leader, &format!("SET key {value}")).ok()?) == "OK").then_some(())
-    });
-}
-
-fn read_from_replica(node: &Node) -> Option<String> {
-    let mut conn = RespConnection::connect(node.address()).ok()?;
-    conn.call(&["READONLY"]).ok()?;
-    Some(text(&conn.call(&["GET", "key"]).ok()?))
-}
-
-fn wait_for_value(node: &Node, value: &str) {
-    wait::until("the node has the value", || {
-        read_from_replica(node).filter(|actual| actual == value)
     });
 }
 
@@ -100,7 +88,7 @@ fn assert_no_lost_write(cluster: &mut Cluster, value: &str, damage: impl Fn(&Nod
     );
 
     cluster.nodes[a].restart();
-    wait_for_value(&cluster.nodes[b], value);
+    wait_until_replicated(&cluster.nodes[b], "key", value);
     cluster.wait_until_healthy();
 }
 
@@ -157,7 +145,7 @@ fn the_leader_reveals_a_rollback_of_the_whole_directory() {
     cluster.nodes[follower].kill();
     roll_back(&cluster.nodes[follower], "");
     cluster.nodes[follower].restart();
-    wait_for_value(&cluster.nodes[follower], "value");
+    wait_until_replicated(&cluster.nodes[follower], "key", "value");
     cluster.nodes[follower].wait_for_log("which it acknowledged");
 }
 
@@ -196,7 +184,7 @@ fn writes_that_the_majority_has_lost_are_preserved_across_a_restart() {
     let (mut cluster, [ahead, followers @ ..]) = start_shard(&["--appendfsync", "no"]);
     set_key(&cluster, "kept");
     for follower in followers {
-        wait_for_value(&cluster.nodes[follower], "kept");
+        wait_until_replicated(&cluster.nodes[follower], "key", "kept");
         save_copy(&cluster.nodes[follower]);
     }
     for number in 0..20 {
@@ -212,7 +200,7 @@ fn writes_that_the_majority_has_lost_are_preserved_across_a_restart() {
 
     let node = &mut cluster.nodes[ahead];
     node.restart();
-    wait_for_value(node, "new");
+    wait_until_replicated(node, "key", "new");
     let preserved = lost_writes(node);
     assert_eq!(preserved.matches("SET key lost-").count(), 20, "{preserved}");
     assert!(!preserved.contains("kept"), "{preserved}");
@@ -227,11 +215,11 @@ fn writes_that_the_majority_has_lost_are_preserved_across_a_restart() {
 fn check_reports_a_write_that_a_rolled_back_volume_has_lost() {
     let (mut cluster, [ahead, rolled_back, behind]) = start_shard(&[]);
     set_key(&cluster, "kept");
-    cluster.nodes.iter().for_each(|node| wait_for_value(node, "kept"));
+    cluster.nodes.iter().for_each(|node| wait_until_replicated(node, "key", "kept"));
     cluster.nodes[behind].kill();
     save_copy(&cluster.nodes[rolled_back]);
     set_key(&cluster, "lost");
-    wait_for_value(&cluster.nodes[ahead], "lost");
+    wait_until_replicated(&cluster.nodes[ahead], "key", "lost");
     wait::until("the watermark records the write as committed", || {
         let marks = fs::read(cluster.nodes[ahead].data_dir().join("shard.watermark")).ok()?;
         let applied: u64 = info(cluster.nodes[ahead].address(), "quoris_applied_index")?;
@@ -245,7 +233,7 @@ fn check_reports_a_write_that_a_rolled_back_volume_has_lost() {
 
     let node = &mut cluster.nodes[ahead];
     node.restart();
-    wait_for_value(node, "new");
+    wait_until_replicated(node, "key", "new");
     let check = || cli(&["check", &node.address().to_string()]);
     let report = check();
     assert!(report.stdout.contains("has discarded acknowledged writes"), "{report:?}");

@@ -39,7 +39,7 @@ mod writer;
 
 use std::path::Path;
 
-use quoris_tests::client::{query, text};
+use quoris_tests::client::{RespConnection, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::{Node, copy_dir};
 use quoris_tests::wait;
@@ -72,6 +72,15 @@ fn call_leader(cluster: &Cluster, key: &str, request: &str) -> String {
         let reply = query(cluster.nodes[cluster.leader_of(key)].address(), request).ok()?;
         reply.as_error().is_none().then(|| text(&reply))
     })
+}
+
+/// Waits until a follower has applied `key`.
+fn wait_until_replicated(node: &Node, key: &str, value: &str) {
+    wait::until("the follower has the value", || {
+        let mut conn = RespConnection::connect(node.address()).ok()?;
+        conn.call(&["READONLY"]).ok()?;
+        (text(&conn.call(&["GET", key]).ok()?) == value).then_some(())
+    });
 }
 
 /// Replaces `to` with a copy of a data directory. A running node is suspended meanwhile, because a

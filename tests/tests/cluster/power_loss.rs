@@ -2,11 +2,13 @@
 
 use std::fs;
 
-use quoris_tests::client::{RespConnection, query, query_text, text};
+use quoris_tests::client::{query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::{Node, copy_dir};
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
+
+use super::wait_until_replicated;
 
 /// Starts a shard and returns it with the indexes of its leader and followers.
 fn start_shard() -> (Cluster, [usize; 3]) {
@@ -36,19 +38,11 @@ fn set_key(leader: &Node, value: &str, times: usize) {
     }
 }
 
-fn wait_for_value(node: &Node, value: &str) {
-    wait::until("the follower has the write", || {
-        let mut conn = RespConnection::connect(node.address()).ok()?;
-        conn.call(&["READONLY"]).ok()?;
-        (text(&conn.call(&["GET", "key"]).ok()?) == value).then_some(())
-    });
-}
-
 /// Makes 50 writes that the followers will lose.
 fn write_unsynced(cluster: &Cluster, leader: usize, followers: [usize; 2]) {
     set_key(&cluster.nodes[leader], "synced", 1);
     for follower in followers {
-        wait_for_value(&cluster.nodes[follower], "synced");
+        wait_until_replicated(&cluster.nodes[follower], "key", "synced");
         save_synced_log(&cluster.nodes[follower]);
     }
     set_key(&cluster.nodes[leader], "lost", 50);
@@ -70,7 +64,7 @@ fn elect_after_power_loss(cluster: &mut Cluster, followers: [usize; 2]) -> usize
 fn assert_rejoins(cluster: &mut Cluster, node: usize, leader: usize) {
     cluster.nodes[node].restart();
     set_key(&cluster.nodes[leader], "newer", 1);
-    wait_for_value(&cluster.nodes[node], "newer");
+    wait_until_replicated(&cluster.nodes[node], "key", "newer");
 }
 
 #[test]
@@ -78,10 +72,10 @@ fn follower_recovers_lost_log_tail() {
     let (mut cluster, [leader, follower, _]) = start_shard();
     save_synced_log(&cluster.nodes[follower]);
     set_key(&cluster.nodes[leader], "confirmed", 20);
-    wait_for_value(&cluster.nodes[follower], "confirmed");
+    wait_until_replicated(&cluster.nodes[follower], "key", "confirmed");
     lose_power(&mut cluster.nodes[follower]);
     cluster.nodes[follower].restart();
-    wait_for_value(&cluster.nodes[follower], "confirmed");
+    wait_until_replicated(&cluster.nodes[follower], "key", "confirmed");
 }
 
 #[test]

@@ -13,6 +13,7 @@ use quoris_tests::migration::jobs;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::seeds;
+use quoris_tests::seeds::Random;
 use quoris_tests::subprocess::{Process, cli, kill};
 use quoris_tests::{binaries, wait};
 
@@ -158,23 +159,17 @@ fn remove_shard_does_not_report_success_if_a_node_has_joined_the_shard() {
     assert!(output.code == Some(5) && output.stderr.contains("has joined"), "{output:#?}");
 }
 
-/// Kills a command at random moments. Holds the state of a random number generator.
-struct Interrupter(u64);
+/// Kills a command at random moments.
+struct Interrupter(Random);
 
 impl Interrupter {
-    fn random_below(&mut self, bound: u64) -> u64 {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % bound
-    }
-
     /// Interrupts the command a few times, and then runs it to completion, twice.
     fn run(&mut self, args: &[&str]) {
         let args = [args, &["--yes"]].concat();
         for _ in 0..3 {
             // Most changes are made in the first moments, so short delays are favored.
-            let scale = 16 << self.random_below(7);
-            let delay = Duration::from_millis(self.random_below(scale));
+            let scale = 16 << self.0.below(7);
+            let delay = Duration::from_millis(self.0.below(scale) as u64);
             println!("{args:?} is killed after {delay:?}");
             let mut command = Command::new(binaries::cli());
             command.args(&args).stdout(Stdio::null()).stderr(Stdio::null());
@@ -194,7 +189,7 @@ impl Interrupter {
 fn every_membership_command_can_be_interrupted_and_rerun() {
     for seed in seeds::range(1, 1) {
         println!("seed {seed}");
-        let mut interrupter = Interrupter(seed);
+        let mut interrupter = Interrupter(Random(seed));
         let mut nodes: Vec<Node> = (0..7).map(|_| Node::start(ARGUMENTS)).collect();
         let addresses: Vec<String> = nodes.iter().map(address).collect();
         let [a, b, c, d, e, f, g] = [0, 1, 2, 3, 4, 5, 6].map(|index| addresses[index].as_str());

@@ -8,6 +8,7 @@ use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 use quoris_tests::seeds;
+use quoris_tests::seeds::Random;
 
 /// The default total number of rules.
 const RULES: u64 = 400;
@@ -134,28 +135,22 @@ const REQUESTS: &[&str] = &[
 ];
 
 /// A seeded generator of ACL rules.
-struct RuleGenerator(u64);
+struct RuleGenerator(Random);
 
 impl RuleGenerator {
-    fn random_below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-        (self.0 >> 33) as usize % bound
-    }
-
     fn pick(&mut self, candidates: &[&'static str]) -> &'static str {
-        candidates[self.random_below(candidates.len())]
+        candidates[self.0.below(candidates.len())]
     }
 
     fn rule(&mut self) -> String {
-        let sign = if self.random_below(3) == 0 { '-' } else { '+' };
-        match self.random_below(10) {
+        let sign = if self.0.below(3) == 0 { '-' } else { '+' };
+        match self.0.below(10) {
             0..3 => format!("{sign}{}", self.pick(COMMANDS)),
             3..5 => format!("{sign}@{}", self.pick(CATEGORIES)),
             5..7 => format!("{}{}", self.pick(&["~", "%R~", "%W~", "%rw~"]), self.pick(PATTERNS)),
             7 => format!("&{}", self.pick(PATTERNS)),
             8 => {
-                let rules: Vec<_> =
-                    (0..self.random_below(4)).map(|_| self.selector_rule()).collect();
+                let rules: Vec<_> = (0..self.0.below(4)).map(|_| self.selector_rule()).collect();
                 format!("({})", rules.join(" "))
             }
             _ => self.pick(OTHER_RULES).to_owned(),
@@ -171,7 +166,7 @@ impl RuleGenerator {
             format!("~{}", self.pick(PATTERNS)),
             format!("&{}", self.pick(PATTERNS)),
         ];
-        rules[self.random_below(rules.len())].clone()
+        rules[self.0.below(rules.len())].clone()
     }
 }
 
@@ -200,7 +195,7 @@ fn comparable_fields(reply: &Reply, strictness: Strictness) -> String {
 
 fn compare(node: &Node, server: &Redis, strictness: Strictness) {
     let seed = seeds::range(1, 1).start;
-    let mut generator = RuleGenerator(seed);
+    let mut generator = RuleGenerator(Random(seed));
     let [mut node_conn, mut server_conn] = [node.address(), server.address()]
         .map(|address| RespConnection::connect(address).expect("failed to connect"));
     let mut call_both = |args: &[&str]| {

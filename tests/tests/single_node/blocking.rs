@@ -10,6 +10,7 @@ use quoris_resp::Reply;
 use quoris_tests::client::{RespConnection, text};
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
+use quoris_tests::seeds::Random;
 
 const CONNECTIONS: usize = 6;
 const STEPS: usize = 60;
@@ -55,17 +56,6 @@ const REQUESTS: &[&str] = &[
     "BLMPOP 0 2 l m LEFT COUNT 2",
     "BZPOPMIN z 0",
 ];
-
-/// A linear congruential generator.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) as usize % bound
-    }
-}
 
 struct Connection {
     conn: RespConnection,

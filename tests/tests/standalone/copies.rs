@@ -5,7 +5,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use quoris_tests::client::{info, query, query_text, text};
+use quoris_tests::client::{info, query, query_text, text, wait_for_field};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
@@ -81,13 +81,9 @@ fn save(node: &Node, address: SocketAddr) -> Copied {
     take_rdb(&node.data_dir())
 }
 
-fn wait_for_info(address: SocketAddr, field: &str, value: u64) {
-    wait::until(field, || (info(address, field) == Some(value)).then_some(()));
-}
-
 fn bgsave(node: &Node, address: SocketAddr) -> Copied {
     succeed(address, "BGSAVE")?;
-    wait_for_info(address, "rdb_bgsave_in_progress", 0);
+    wait_for_field(address, "rdb_bgsave_in_progress", 0);
     take_rdb(&node.data_dir())
 }
 
@@ -228,7 +224,7 @@ fn lastsave_advances_only_when_the_file_is_replaced() {
         info::<u64>(address, "server_time_usec").filter(|now| now / 1_000_000 > started_at)
     });
     succeed(address, "BGREWRITEAOF").unwrap();
-    wait_for_info(address, "aof_rewrites", 1);
+    wait_for_field(address, "aof_rewrites", 1);
     // A directory in place of the temporary file makes saves fail.
     fs::create_dir(dir.join("save.tmp")).unwrap();
     assert!(succeed(address, "SAVE").is_err() && succeed(address, "SHUTDOWN SAVE").is_err());

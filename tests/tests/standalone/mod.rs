@@ -26,8 +26,7 @@ mod transactions;
 
 use std::net::SocketAddr;
 
-use quoris_resp::Reply;
-use quoris_tests::client::{RespConnection, info, text};
+use quoris_tests::client::{RespConnection, describe, info, wait_for_field};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
@@ -109,7 +108,7 @@ impl Shard {
     }
 
     fn wait_for_field(&self, name: &str, value: u64) {
-        wait::until(&format!("{name} is {value}"), || (self.field(name) == value).then_some(()));
+        wait_for_field(self.cluster.nodes[self.gateway].address(), name, value);
     }
 }
 
@@ -155,18 +154,5 @@ impl Client {
         let is_timeout =
             matches!(error.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut);
         assert!(!is_timeout, "the connection is still open");
-    }
-}
-
-fn describe(reply: &Reply) -> String {
-    let join =
-        |parts: &mut dyn Iterator<Item = &Reply>| parts.map(describe).collect::<Vec<_>>().join(" ");
-    match reply {
-        Reply::Null => "nil".to_owned(),
-        Reply::Map(pairs) => format!("{{{}}}", join(&mut pairs.iter().flat_map(|(a, b)| [a, b]))),
-        _ => match reply.as_slice() {
-            Some(parts) => format!("[{}]", join(&mut parts.iter())),
-            None => text(reply),
-        },
     }
 }

@@ -1,13 +1,13 @@
 //! `CONFIG SET` through the standalone port.
 
-use quoris_tests::client::{query, query_text};
+use quoris_tests::client::{describe, query, query_text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use super::shards::{connect, start};
-use super::{ARGUMENTS, Client, describe};
+use super::{ARGUMENTS, Client};
 
 const REPLICATED: &str = "hash-max-listpack-entries";
 

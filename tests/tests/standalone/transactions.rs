@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quoris_tests::client::{info, query, query_text, text};
+use quoris_tests::client::{info, query, query_text, text, wait_for_field};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::subprocess::cli;
@@ -19,12 +19,6 @@ use crate::cluster::backup::format_time;
 
 fn field(cluster: &Cluster, node: usize, name: &str) -> u64 {
     info(cluster.nodes[node].address(), name).expect("the field exists")
-}
-
-fn wait_for_field(cluster: &Cluster, node: usize, name: &str, value: u64) {
-    wait::until(&format!("{name} is {value}"), || {
-        (field(cluster, node, name) == value).then_some(())
-    });
 }
 
 #[test]
@@ -300,7 +294,7 @@ fn a_key_of_another_type_does_not_end_a_blocked_xread() {
     });
     let attempts = field(&cluster, 0, "quoris_transactions_committed");
     writer.call("SET a 1");
-    wait_for_field(&cluster, 0, "quoris_transactions_committed", attempts + 1);
+    wait_for_field(cluster.nodes[0].address(), "quoris_transactions_committed", attempts + 1);
     writer.call("DEL a; XADD b 1-1 f v");
     assert_eq!(reader.read(1), "[[b [[1-1 [f v]]]]]");
 }
@@ -434,13 +428,13 @@ fn a_prepared_part_waits_for_its_home_and_survives_a_restart() {
     cluster.nodes[home].signal("-STOP");
     let mut subscriber = connect(&cluster, gateway);
     subscriber.send("SUBSCRIBE go");
-    wait_for_field(&cluster, writer, "quoris_transactions_prepared_parts", 1);
+    wait_for_field(cluster.nodes[writer].address(), "quoris_transactions_prepared_parts", 1);
     cluster.nodes[gateway].kill();
     cluster.nodes[home].kill();
     assert_eq!(query_text(cluster.nodes[writer].address(), "SAVE"), "OK");
     cluster.nodes[writer].kill();
     cluster.nodes[writer].restart();
-    wait_for_field(&cluster, writer, "quoris_transactions_stuck_parts", 1);
+    wait_for_field(cluster.nodes[writer].address(), "quoris_transactions_stuck_parts", 1);
     let address = cluster.nodes[writer].address();
     assert_eq!(query_text(address, "INCR {b}other"), "1");
     assert!(query_text(address, "GET b").starts_with("CLUSTERDOWN"));

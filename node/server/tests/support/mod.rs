@@ -187,8 +187,11 @@ pub async fn wait_until_parked(
     }
 }
 
-/// Test routing: slots below the boundary are local, and the rest redirect to 10.0.0.9:7009.
-pub struct SplitRoutes(pub u16);
+/// Test routing: slots below `slot` are local, and the rest redirect to 10.0.0.9:7009.
+pub struct SplitRoutes {
+    pub slot: u16,
+    pub has_leader: bool,
+}
 
 impl Routes for SplitRoutes {
     fn is_single_shard(&self) -> bool {
@@ -196,14 +199,15 @@ impl Routes for SplitRoutes {
     }
 
     fn owns(&self, slot: Slot) -> bool {
-        slot.number() < self.0
+        self.has_leader && slot.number() < self.slot
     }
 
-    fn route_slot(&self, slot: Slot, _: bool, _: bool, _: bool) -> Route {
-        if self.owns(slot) {
-            return Route::Local;
+    fn route_slot(&self, slot: Slot, is_leader: bool, _: bool, _: bool) -> Route {
+        match (slot.number() < self.slot, self.has_leader && is_leader) {
+            (true, true) => Route::Local,
+            (true, false) => Route::LeaderUnknown,
+            (false, _) => Route::Moved { host: "10.0.0.9".to_owned(), port: 7009 },
         }
-        Route::Moved { host: "10.0.0.9".to_owned(), port: 7009 }
     }
 
     fn client_address(&self, _: u64, _: bool) -> Option<(String, u16)> {

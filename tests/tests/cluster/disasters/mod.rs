@@ -23,7 +23,7 @@ use quoris_tests::{binaries, wait};
 use tempfile::TempDir;
 
 use super::backup::format_time;
-use super::copy_data_dir;
+use super::{copy_data_dir, wait_until_replicated};
 
 /// The long node timeout avoids spurious elections on a loaded machine.
 const ARGUMENTS: [&str; 4] = ["--cluster-node-timeout", "2000", "--enable-debug-command", "yes"];
@@ -135,15 +135,6 @@ fn total_keys(cluster: &Cluster) -> usize {
 
 fn kill(cluster: &mut Cluster, nodes: &[usize]) {
     nodes.iter().for_each(|node| cluster.nodes[*node].kill());
-}
-
-/// Waits until a follower has applied `key`.
-fn wait_until_replicated(node: &Node, key: &str, value: &str) {
-    wait::until("the follower has the value", || {
-        let mut conn = RespConnection::connect(node.address()).ok()?;
-        conn.call(&["READONLY"]).ok()?;
-        (text(&conn.call(&["GET", key]).ok()?) == value).then_some(())
-    });
 }
 
 /// Runs `disaster` while a client increments a counter on the leader for `key`, and checks that the

@@ -1,20 +1,18 @@
 //! Starts the servers, sends commands to whichever one owns a key, and compares their data.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 
 use quoris_resp::Reply;
-use quoris_tests::client::{RespConnection, info, query, query_text, text};
+use quoris_tests::client::{RespConnection, describe, info, query, query_text, text};
 use quoris_tests::oracle::Redis;
 use quoris_tests::ports::free_port;
 pub use quoris_tests::prerequisite::Product;
 use quoris_tests::seeds;
-use quoris_tests::subprocess::kill;
+use quoris_tests::subprocess::Process;
 use quoris_tests::{binaries, wait};
-use tempfile::TempDir;
 
 /// Starts a server that begins a full resync without delay.
 pub fn start_server(product: Product, arguments: &[&str]) -> Redis {
@@ -115,7 +113,7 @@ fn describe_value(call: &mut impl FnMut(&[&str]) -> Reply, key: &str) -> Option<
     let mut parts: Vec<String>;
     match text(&call(&["TYPE", key])).as_str() {
         "string" => return Some(call(&["GET", key]).as_bytes()?.escape_ascii().to_string()),
-        "list" => return Some(format_reply(&call(&["LRANGE", key, "0", "-1"]))),
+        "list" => return Some(describe(&call(&["LRANGE", key, "0", "-1"]))),
         "set" => parts = call(&["SMEMBERS", key]).as_slice()?.iter().map(text).collect(),
         "zset" => {
             let pairs = call(&["ZRANGE", key, "0", "-1", "WITHSCORES"]);
@@ -154,14 +152,7 @@ fn describe_stream(info: &Reply) -> String {
         let consumers = pick(group, &["consumers"]);
         parts.extend(consumers.iter().flat_map(items).flat_map(|item| pick(item, &["name"])));
     }
-    format_reply(&Reply::Array(parts))
-}
-
-fn format_reply(reply: &Reply) -> String {
-    let list = |items: &[Reply]| {
-        format!("[{}]", items.iter().map(format_reply).collect::<Vec<_>>().join(" "))
-    };
-    reply.as_slice().map_or_else(|| text(reply), list)
+    describe(&Reply::Array(parts))
 }
 
 fn differences(original: &[SocketAddr], copy: &[SocketAddr]) -> Vec<String> {
@@ -177,10 +168,7 @@ pub fn assert_same(original: &[SocketAddr], copy: &[SocketAddr]) {
 }
 
 /// A `cluster-cli` that runs in the background.
-pub struct BackgroundCli {
-    process: Child,
-    dir: TempDir,
-}
+pub struct BackgroundCli(Process);
 
 impl BackgroundCli {
     pub fn start(
@@ -189,16 +177,9 @@ impl BackgroundCli {
         to: SocketAddr,
         options: &[&str],
     ) -> BackgroundCli {
-        let dir = TempDir::new().unwrap();
-        let output = File::create(dir.path().join("output")).unwrap();
         let mut cli = Command::new(binaries::cli());
         cli.args([command, &from.to_string(), &to.to_string()]).args(options);
-        cli.stdout(output.try_clone().unwrap()).stderr(output);
-        BackgroundCli { process: cli.spawn().unwrap(), dir }
-    }
-
-    fn output(&self) -> String {
-        fs::read_to_string(self.dir.path().join("output")).unwrap()
+        BackgroundCli(Process::spawn(cli, ""))
     }
 
     /// Waits until the first copy is complete.
@@ -209,13 +190,13 @@ impl BackgroundCli {
     /// Fails if the process exits first.
     pub fn wait_for_output(&mut self, text: &str) {
         wait::until(&format!("cluster-cli prints '{text}'"), || {
-            assert!(self.process.try_wait().unwrap().is_none(), "{}", self.output());
-            self.output().contains(text).then_some(())
+            assert!(self.0.try_finish().is_none(), "{}", self.0.output());
+            self.0.output().contains(text).then_some(())
         });
     }
 
     pub fn send_interrupt(&self) {
-        kill("-INT", &self.process.id().to_string());
+        self.0.signal("-INT");
     }
 
     /// Sends SIGINT and waits for the exit code and the output.
@@ -226,18 +207,7 @@ impl BackgroundCli {
 
     /// Waits for the exit code and the output.
     pub fn wait_for_exit(mut self) -> (Option<i32>, String) {
-        let status = wait::try_until(|| self.process.try_wait().unwrap());
-        (
-            status.unwrap_or_else(|| panic!("cluster-cli did not exit: {}", self.output())).code(),
-            self.output(),
-        )
-    }
-}
-
-impl Drop for BackgroundCli {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        (self.0.finish().code, self.0.output())
     }
 }
 
@@ -315,7 +285,7 @@ impl ForeignCluster {
             let ranges = query_ok(node, "CLUSTER SLOTS");
             items(&ranges)
                 .iter()
-                .map(|item| format_reply(&Reply::Array(items(item)[..3].to_vec())))
+                .map(|item| describe(&Reply::Array(items(item)[..3].to_vec())))
                 .collect()
         };
         wait::until("the nodes agree", || {
