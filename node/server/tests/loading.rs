@@ -117,7 +117,6 @@ fn clients_get_loading_error_during_snapshot_load() {
         client.assert_reply("", "+OK\r\n").await;
         client.assert_reply("SAVE", "+OK\r\n").await;
         running.shut_down().await;
-        drop(running.server);
 
         let gate = Arc::new(Gate::default());
         env.disk = Arc::new(SlowDisk(env.disk, Arc::clone(&gate)));

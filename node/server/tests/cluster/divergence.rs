@@ -1,7 +1,7 @@
 //! Replica divergence: detection by `CLUSTER VERIFY`, and repair.
 
 use crate::cluster::connection::Connection;
-use crate::cluster::{POLL_INTERVAL, TestCluster, wait_until};
+use crate::cluster::{TestCluster, wait_until};
 
 /// Reads a key from one replica with `READONLY`.
 fn replica_value(cluster: &TestCluster, node: usize, key: &str) -> Option<String> {
@@ -39,7 +39,7 @@ fn verify_replicas(cluster: &TestCluster) -> Vec<String> {
 /// Returns the replicas' results once all have a complete one for the same index after `before`.
 #[expect(clippy::disallowed_methods, reason = "the test polls nodes on other threads in real time")]
 fn verification_results(cluster: &TestCluster, before: u64) -> Option<Vec<String>> {
-    std::thread::sleep(POLL_INTERVAL);
+    std::thread::sleep(std::time::Duration::from_millis(10));
     let infos =
         (0..cluster.machines.len()).map(|node| cluster.try_query(node, &["CLUSTER", "INFO"]));
     let infos = infos.collect::<Option<Vec<_>>>()?;

@@ -131,8 +131,8 @@ pub async fn start_node(env: &Env<Tcp>, flags: &[&str]) -> RunningNode {
 }
 
 /// Runs a test against one node.
-pub fn with_node(flags: &[&str], test: impl AsyncFnOnce(Rc<Server>)) {
-    with_node_in(&test_env(), flags, test);
+pub fn with_node<F: Future<Output = ()>>(flags: &[&str], test: impl FnOnce(Rc<Server>) -> F) {
+    with_node_in(&test_env(), flags, async |server| test(server).await);
 }
 
 /// Like [`with_node`], in the given environment.
