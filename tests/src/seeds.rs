@@ -1,6 +1,24 @@
 //! The environment variables that select the runs of randomized tests, and their generator.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
+
+/// Runs a deterministic test for each seed of a [`range`] that starts at `PROPTEST_RNG_SEED` by
+/// default, and prints the seed of a failure. `run` returns the names of the cases that it reached.
+///
+/// # Panics
+/// Panics if `seed_count` or more runs have not reached all `cases`.
+pub fn run_each(seed_count: u64, cases: &[&str], run: fn(u64) -> BTreeSet<&'static str>) {
+    let seeds = range(number("PROPTEST_RNG_SEED").unwrap_or(1), seed_count);
+    let mut missing =
+        if seeds.end - seeds.start < seed_count { Vec::new() } else { cases.to_vec() };
+    for seed in seeds {
+        let reached = std::panic::catch_unwind(|| run(seed))
+            .unwrap_or_else(|_| panic!("seed {seed} failed; repeat it with FROM={seed} SEEDS=1"));
+        missing.retain(|case| !reached.contains(case));
+    }
+    assert!(missing.is_empty(), "no run has reached {missing:?}");
+}
 
 /// Returns the number in the environment variable `name`, or `default` if it is not set.
 ///
