@@ -241,6 +241,10 @@ impl<M: Message> Sender<M> {
             self.release_chunk(class);
         }
         if self.ready.is_empty() && self.owed_credit.is_none() {
+            debug_assert!(
+                !self.behind.is_empty() || (self.bytes, self.push_bytes) == (0, 0),
+                "only queued messages are counted"
+            );
             self.consumer = Some(cx.waker().clone());
             return if self.is_closed { Poll::Ready(None) } else { Poll::Pending };
         }
@@ -278,6 +282,11 @@ impl<M: Message> Sender<M> {
         let (total_bytes, is_encoded) = (*total_bytes as u64, queued.message.payload().is_none());
         let chunk = |data| M::from_chunk(client, Chunk { data, total_bytes, is_encoded });
         self.in_flight_bytes += paced_bytes;
+        debug_assert!(
+            self.is_closed || self.in_flight_bytes / (WINDOW_CHUNKS + 1) < self.chunk_bytes,
+            "only the last chunk can exceed the window"
+        );
+        debug_assert!(self.behind.contains_key(&client), "later messages wait for a transfer");
         self.next_class = class + 1;
         let Some(Transfer { mut queued, .. }) = queue.pop_front_if(|it| it.rest.is_empty()) else {
             let message = chunk(data);
@@ -298,6 +307,22 @@ impl<M: Message> Sender<M> {
         if let Some(waker) = self.consumer.take() {
             waker.wake();
         }
+    }
+}
+
+#[cfg(test)]
+impl<M: Message> Sender<M> {
+    pub(crate) fn is_drained(&self) -> bool {
+        (self.bytes, self.in_flight_bytes) == (0, 0)
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        let transfers = || self.transfers.values().flatten().map(|it| &it.queued);
+        let mut clients: Vec<_> = transfers().map(|it| it.message.client()).collect();
+        clients.sort_unstable();
+        assert!(clients.iter().eq(self.behind.keys()), "a client has one transfer at a time");
+        let queued = transfers().chain(&self.ready).chain(self.behind.values().flatten());
+        assert_eq!(self.bytes, queued.map(|it| it.bytes).sum::<usize>());
     }
 }
 

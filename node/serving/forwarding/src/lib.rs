@@ -58,6 +58,19 @@
 //! If no leader serves a command within `standalone-timeout`, it gets an error that tells whether it
 //! may have been executed. The client's next command for that shard waits for a new epoch, even if it
 //! is a read on the leader.
+//!
+//! # Invariants
+//!
+//! - A gateway has at most one stream per shard, and the epochs of a session increase.
+//! - A client has at most one request per shard, and sends no other before all are settled. Only a
+//!   new stream to its shard settles a request in doubt.
+//! - A unit that has an answer, or that its client has withdrawn, is not sent.
+//! - A leader runs requests only on a stream that is confirmed and open, and responds to each once.
+//! - A sender has at most one window in flight, and one transfer per client.
+//!
+//! Assertions check what follows from one node's own state. The randomized test also checks what
+//! depends on both sides: each write executes at most once and in order, each unit gets one true
+//! reply, and everything drains once the faults end.
 
 mod channel;
 pub mod gateway;

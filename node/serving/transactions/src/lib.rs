@@ -53,6 +53,18 @@
 //! transaction has seen. A point-in-time recovery cuts all logs at one causal time, so it never has
 //! a later step without the earlier ones.
 //!
+//! # Invariants
+//!
+//! - No two transactions hold conflicting locks, and a request waits only for an earlier one.
+//! - A part is logged only under its locks, and keeps them until the log has finished it.
+//! - An attempt prepares and decides only if it has all its grants and has lost no stream.
+//! - Once the decision is sent, only the home aborts. No writer commits before the home has.
+//! - Shards are locked in the order of their IDs.
+//! - A client has one request at a time, which gets one outcome.
+//!
+//! Assertions check what follows from one node's own state. The randomized test also checks what
+//! depends on several nodes: atomicity, strict serializability, and that every transaction ends.
+//!
 //! Sources: Corbett et al., "Spanner", OSDI 2012; Mohan et al., "Transaction Management in the R*
 //! Distributed Database Management System", TODS 1986; Kulkarni et al., "Logical Physical Clocks",
 //! OPODIS 2014.
@@ -60,6 +72,8 @@
 pub mod coordinator;
 pub mod locks;
 pub mod participant;
+#[cfg(test)]
+mod tests;
 
 pub use quoris_engine::transactions::TransactionId;
 use quoris_topology::ShardId;

@@ -145,7 +145,7 @@ pub enum Owner {
 }
 
 impl Owner {
-    fn is_transaction(self) -> bool {
+    pub(crate) fn is_transaction(self) -> bool {
         matches!(self, Owner::Transaction(_))
     }
 }
@@ -175,6 +175,12 @@ struct Ticket {
     state: State,
 }
 
+impl Ticket {
+    fn is_held(&self) -> bool {
+        !matches!(self.state, State::Behind(_))
+    }
+}
+
 /// Grants all locks of a request together, once no earlier request conflicts with it. The log orders
 /// ordinary requests, so they conflict only with transactions.
 ///
@@ -196,6 +202,18 @@ impl LockTable {
 
     pub(crate) fn locks_of(&self, owner: Owner) -> Option<&LockSet> {
         self.tickets.get(&owner).map(|ticket| &ticket.locks)
+    }
+
+    pub(crate) fn is_holder(&self, owner: Owner) -> bool {
+        self.tickets.get(&owner).is_some_and(Ticket::is_held)
+    }
+
+    /// Whether another transaction holds a lock that conflicts with those of `owner`.
+    pub(crate) fn has_conflicting_holder(&self, owner: Owner) -> bool {
+        let (own, mut others) = (&self.tickets[&owner], self.tickets.range(..Owner::Client(0)));
+        others.any(|(other, it)| {
+            *other != owner && it.is_held() && own.locks.conflicts_with(&it.locks)
+        })
     }
 
     /// Whether a transaction holds the key, or waits for it.
@@ -225,6 +243,7 @@ impl LockTable {
 
     /// Takes the locks or queues for them, in place of any others of `owner`.
     pub(crate) fn request(&mut self, owner: Owner, locks: LockSet, now: Instant) -> Access {
+        debug_assert!(!owner.is_transaction() || locks.ranges.is_empty(), "it locks only keys");
         let state = self.blocker(owner, &locks).unwrap_or(State::HeldSince(now));
         if state == State::Stuck {
             return Access::Stuck;
@@ -275,6 +294,33 @@ impl LockTable {
             (Owner::Client(client), _) => Some((client, None)),
             _ => None,
         })
+    }
+}
+
+#[cfg(test)]
+impl LockTable {
+    pub(crate) fn transactions(&self) -> impl Iterator<Item = Owner> {
+        self.tickets.range(..Owner::Client(0)).map(|(owner, _)| *owner)
+    }
+
+    /// It compares keys itself, so that it also checks [`LockSet::conflicts_with`].
+    pub(crate) fn check_invariants(&self) {
+        for (owner, ticket) in &self.tickets {
+            if let State::Behind(blocker) = ticket.state {
+                let is_earlier = |it: &Ticket| it.number < ticket.number;
+                assert!(
+                    self.tickets.get(&blocker).is_some_and(is_earlier),
+                    "{owner:?} is not resumed"
+                );
+                continue;
+            }
+            let exclusive = &ticket.locks.keys[Mode::Exclusive as usize];
+            for (other, it) in self.tickets.iter().filter(|it| it.0 != owner && it.1.is_held()) {
+                let has_transaction = owner.is_transaction() || other.is_transaction();
+                let shares_key = exclusive.iter().any(|id| it.locks.covers(*id));
+                assert!(!(has_transaction && shares_key), "{owner:?} and {other:?} hold one key");
+            }
+        }
     }
 }
 

@@ -249,6 +249,10 @@ impl Participant {
         if self.has_transaction(id) || lock.writes && self.writes_paused_until > Some(now) {
             return Err(reply(Status::Unavailable));
         }
+        debug_assert!(
+            self.locks.locks_of(Owner::Transaction(id)).is_none(),
+            "locks were left over"
+        );
         for key in &lock.subscriptions {
             self.subscriptions.entry(*key).or_default().insert(origin);
         }
@@ -270,10 +274,16 @@ impl Participant {
         follows_barrier: bool,
         replica: &impl Replica,
     ) -> Checked {
-        let found = self.transactions.get_mut(&id).zip(self.locks.locks_of(Owner::Transaction(id)));
+        let owner = Owner::Transaction(id);
+        // The request that a barrier was for may have ended, and its ID may have been used again.
+        let is_due = |it: &&mut Transaction| {
+            matches!(it.state, State::Requested) && self.locks.is_holder(owner)
+        };
+        let found = self.transactions.get_mut(&id).filter(is_due).zip(self.locks.locks_of(owner));
         let Some((Transaction { origin, lock, state, is_new_grant, .. }, locks)) = found else {
             return Ok(());
         };
+        debug_assert!(!self.locks.has_conflicting_holder(owner), "a grant excludes others");
         match replica.read((*origin, id), lock, locks, follows_barrier)? {
             None => self.open.pending.push((*origin, id, Pending::Grant)),
             Some(Reading { replies, time_ms, valid_until_ms }) => {
@@ -289,6 +299,7 @@ impl Participant {
     fn validate(&self, id: TransactionId, replica: &impl Replica) -> Checked<u64> {
         match self.transactions.get(&id).map(|it| &it.state) {
             Some(&State::Granted { time_ms, valid_until_ms }) => {
+                assert!(self.locks.is_holder(Owner::Transaction(id)), "a grant holds its locks");
                 let has_expired = replica.applied_time_ms() >= valid_until_ms;
                 if has_expired { Err(reply(Status::Expired)) } else { Ok(time_ms) }
             }
@@ -492,10 +503,12 @@ impl Participant {
 
     /// Takes locks for a client or task, or queues for them. Asking again keeps the position.
     pub fn request(&mut self, owner: Owner, locks: LockSet, now: Instant) -> Access {
+        assert!(!owner.is_transaction(), "only its steps change the locks of a transaction");
         self.locks.request(owner, locks, now)
     }
 
     pub fn release(&mut self, owner: Owner, now: Instant) {
+        assert!(!owner.is_transaction(), "only its steps change the locks of a transaction");
         self.locks.release(owner, now);
     }
 
@@ -548,5 +561,27 @@ impl Participant {
     fn unsubscribe(&mut self, origin: Origin, keys: std::ops::RangeInclusive<LockId>) {
         let is_unused = |_: &_, it: &mut BTreeSet<_>| it.remove(&origin) && it.is_empty();
         self.subscriptions.extract_if(keys, is_unused).for_each(drop);
+    }
+}
+
+#[cfg(test)]
+impl Participant {
+    /// Holds once [`Participant::poll`] has returned `None`. `prepared` are the parts in the applied
+    /// state.
+    pub(crate) fn check_invariants(
+        &self,
+        prepared: &BTreeMap<TransactionId, Part<Vec<u8>>>,
+        replica: &impl Replica,
+    ) {
+        self.locks.check_invariants();
+        let owners = self.transactions.keys().map(|id| Owner::Transaction(*id));
+        assert!(self.locks.transactions().eq(owners), "each transaction has a ticket");
+        for (id, Part { keys, .. }) in prepared {
+            let (owner, needed) = (Owner::Transaction(*id), replica.lock_set(keys));
+            let is_locked = self.transactions.get(id).is_some_and(Transaction::is_logged)
+                && self.locks.is_holder(owner)
+                && self.locks.locks_of(owner).is_some_and(|it| it.conflicts_with(&needed));
+            assert!(is_locked, "the prepared part {id} has no locks");
+        }
     }
 }

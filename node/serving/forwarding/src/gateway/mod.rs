@@ -170,6 +170,7 @@ impl Forwarder {
     /// Starts a stream to a shard that has none. The caller adds the addresses and the
     /// [requests in doubt](Client::request_in_doubt) to the result. `seed` is random.
     pub fn open(&mut self, shard: ShardId, link: Link, seed: u64) -> wire::Open {
+        assert!(self.streams.iter().all(|it| it.shard != shard), "a shard has one stream");
         self.last_epoch += 1;
         let (epoch, acl_version, sender) = (self.last_epoch, self.acl_version, Sender::new(link));
         self.streams.push(Stream {
@@ -311,6 +312,7 @@ impl Forwarder {
             return settlement;
         }
         let stream = self.streams.iter_mut().find(|it| it.shard == shard).expect("it was opened");
+        assert!(stream.epoch > session.confirmed_epoch, "the epochs of a session increase");
         (session.confirmed_epoch, session.unended_term) = (stream.epoch, Some(term));
         stream.is_confirmed = true;
         for record in executed {
@@ -432,6 +434,7 @@ impl Forwarder {
             None => self.held.remove(&client),
         };
         self.held_bytes = self.held_bytes + bytes.unwrap_or(0) - previous.unwrap_or(0);
+        debug_assert!(!self.held.is_empty() || self.held_bytes == 0);
     }
 
     fn session(&mut self, shard: ShardId) -> &mut Session {
@@ -449,5 +452,16 @@ impl Forwarder {
     #[inline]
     fn stream(&mut self, shard: ShardId) -> Option<&mut Stream> {
         self.confirmed_streams().find(|it| it.shard == shard)
+    }
+}
+
+#[cfg(test)]
+impl Forwarder {
+    /// Holds once all `clients` have been polled.
+    pub(crate) fn check_invariants<'a>(&self, clients: impl Iterator<Item = &'a Client>) {
+        self.streams.iter().for_each(|stream| stream.sender.check_invariants());
+        assert_eq!(self.held_bytes, self.held.values().sum::<usize>());
+        let held = clients.inspect(|it| it.check_invariants(self)).filter(|it| it.is_held());
+        assert_eq!(held.count(), self.held.len());
     }
 }

@@ -120,6 +120,7 @@ impl Stream {
         records: impl Iterator<Item = &'a Executed>,
         has_feed_gap: bool,
     ) {
+        debug_assert!(!self.is_confirmed(), "a stream has one fence");
         if epoch <= self.epoch {
             let is_expired = epoch < self.epoch;
             let executed = records.filter(|_| !is_expired).map(to_wire).collect();
@@ -224,6 +225,7 @@ impl Stream {
     pub fn pop_waiting(&mut self) -> Option<ClientId> {
         let (client, bytes) = self.waiting.pop_front()?;
         self.waiting_bytes -= bytes;
+        debug_assert!(!self.waiting.is_empty() || self.waiting_bytes == 0);
         self.sender.set_full(self.waiting_bytes > WAITING_BYTES_MAX);
         Some(client)
     }
@@ -260,6 +262,7 @@ impl Stream {
 
     /// Asks the gateway to renew its [pop lease](pop_lease), if it still needs one.
     pub fn probe(&mut self, has_blocking_request: bool, now: Instant) {
+        debug_assert!(self.may_probe(), "one probe is outstanding at a time");
         if !has_blocking_request {
             return self.pop_lease.stop();
         }
@@ -363,6 +366,18 @@ impl Stream {
         } else if !self.is_closed() {
             self.sender.send(message, /* is_push */ true);
         }
+    }
+}
+
+#[cfg(test)]
+impl Stream {
+    pub(crate) fn is_drained(&self) -> bool {
+        self.sender.is_drained()
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        self.sender.check_invariants();
+        assert_eq!(self.waiting_bytes, self.waiting.iter().map(|it| it.1).sum::<usize>());
     }
 }
 

@@ -54,6 +54,7 @@ impl Proxy {
     /// Accepts a request. Closes the stream and returns false if it is invalid.
     #[inline]
     pub fn start(&mut self, stream: &mut Stream, request: wire::Request, now: Instant) -> bool {
+        assert!(stream.is_confirmed(), "a request follows the fence of its stream");
         let wire::Request { number, commands, may_block, .. } = request;
         if self.request.is_some() || u16::try_from(request.db).is_err() {
             stream.close();
@@ -108,6 +109,7 @@ impl Proxy {
         stream: &Stream,
         holds: impl FnOnce(&Assumption) -> bool,
     ) -> Option<Bytes> {
+        assert!(!stream.is_closed(), "a request could follow the fence of the next stream");
         let commands = std::mem::take(&mut self.commands);
         let is_permitted = stream.permits(self.acl_version);
         (!commands.is_empty() && is_permitted && holds(&self.assumption)).then_some(commands)
@@ -127,6 +129,7 @@ impl Proxy {
     /// Keeps `commands` until [`Stream::pop_waiting`] returns this client.
     pub fn wait(&mut self, stream: &mut Stream, commands: Bytes) {
         self.commands = commands;
+        debug_assert!(self.request.is_some(), "only a request waits");
         stream.waiting.push_back((self.client, self.request_bytes));
         stream.waiting_bytes += self.request_bytes;
         stream.sender.set_full(stream.waiting_bytes > WAITING_BYTES_MAX);
@@ -186,6 +189,7 @@ impl Proxy {
     /// Ends the request. `log_index` is that of its last write, or 0.
     #[inline]
     pub fn respond(&mut self, stream: &mut Stream, replies: Bytes, log_index: u64) {
+        debug_assert!(self.request.is_some(), "a request gets one response");
         let response = wire::Response { replies, log_index, is_locked: self.is_locked };
         stream.send(self.client, Body::Response(response));
         for invalidation in std::mem::replace(self, Proxy::new(self.client)).invalidations {

@@ -104,6 +104,12 @@ impl Attempt {
         limits: &Limits,
         now: Instant,
     ) -> Self {
+        debug_assert!(shards.is_sorted_by(|a, b| a < b), "another order of locks could deadlock");
+        let is_plain = |it: &Request| it.copied.is_empty() && it.conditions.is_empty();
+        assert!(
+            requests.len() == 1 || requests.iter().all(is_plain),
+            "a request with copies or conditions runs alone"
+        );
         let retry = Retry {
             waits: requests.iter().any(|it| it.retry.waits),
             is_exclusive: requests.iter().any(|it| it.retry.is_exclusive),
@@ -176,11 +182,11 @@ impl Attempt {
             (Phase::Locking, _) if self.all_need_all_shards() => {
                 // Releasing grants has not worked, so the next attempt keeps them for longer.
                 let needs_time = self.has_released && status == Status::Conflict;
-                self.phase = Phase::Draining(if needs_time {
+                self.enter(Phase::Draining(if needs_time {
                     Failure::TimedOut(elapsed)
                 } else {
                     failure_of(shard, &reply, elapsed)
-                });
+                }));
                 self.release_grants();
             }
             (Phase::Draining(_), _) => self.release_grants(),
@@ -193,7 +199,7 @@ impl Attempt {
             // The entry was lost.
             (Phase::Committing | Phase::Aborting(_), Status::Prepared) => self.finish_on(at),
             // A disaster has discarded a part or the decision.
-            (Phase::Committing | Phase::Aborting(_), _) => self.phase = Phase::Unknown,
+            (Phase::Committing | Phase::Aborting(_), _) => self.enter(Phase::Unknown),
             (Phase::Deciding, _) => {
                 self.finish(Phase::Aborting(failure_of(shard, &reply, elapsed)))
             }
@@ -203,6 +209,7 @@ impl Attempt {
     }
 
     pub(super) fn on_computed(&mut self, result: Result<CopyResult, Failure>, now: Instant) {
+        assert_eq!(self.phase, Phase::Computing, "a job has one result");
         match result {
             Ok(result) => {
                 self.plan.add_changes(result);
@@ -235,7 +242,7 @@ impl Attempt {
     /// The shard can no longer tell whether it has executed its part.
     pub(super) fn on_session_lost(&mut self, shard: ShardId) {
         if self.is_in_doubt(shard) {
-            self.phase = Phase::Unknown;
+            self.enter(Phase::Unknown);
         }
     }
 
@@ -253,7 +260,7 @@ impl Attempt {
         if now - self.step_at >= timeout {
             self.time_out(holds_locks, now);
         } else if self.peers.iter().any(|it| it.is_awaited && is_lost(it)) {
-            self.phase = Phase::Unknown;
+            self.enter(Phase::Unknown);
         }
     }
 
@@ -285,6 +292,31 @@ impl Attempt {
         }
     }
 
+    /// Every change of phase goes through this check of the protocol.
+    fn enter(&mut self, next: Phase) {
+        use Phase::{
+            Aborting, Committed, Committing, Computing, Deciding, Draining, Failed, Locking,
+            Preparing, Unknown,
+        };
+        let has_grants =
+            || self.lost_shards.is_empty() && self.peers.iter().all(|it| it.time_ms.is_some());
+        let is_answered = || self.peers.iter().all(|it| !it.is_awaited);
+        let has_committed = self.plan.home.is_some_and(|at| self.peers[at].log_index.is_some());
+        let is_allowed = match (&self.phase, &next) {
+            (Locking, Draining(_)) | (Deciding | Committing | Aborting(_), Unknown) => true,
+            (Locking, Computing) | (Locking | Computing, Preparing) | (Preparing, Deciding) => {
+                has_grants() && is_answered()
+            }
+            (Preparing, Committed) => has_grants() && is_answered() && self.plan.home.is_none(),
+            (Deciding, Committing) | (Committing, Committed) => has_committed && is_answered(),
+            (Deciding, Aborting(_)) | (Aborting(_), Failed(_)) => !has_committed && is_answered(),
+            (_, Failed(_)) => self.is_undecided(),
+            _ => false,
+        };
+        assert!(is_allowed, "an attempt cannot go from {:?} to {next:?}", self.phase);
+        self.phase = next;
+    }
+
     /// Takes the next steps, once all replies to the current one have arrived.
     fn advance(&mut self, now: Instant) {
         while self.peers.iter().all(|it| !it.is_awaited) {
@@ -293,7 +325,7 @@ impl Attempt {
                 (Phase::Locking, _) => self.lock_or_compute(now),
                 (Phase::Draining(failure), _) => self.abort(failure.clone()),
                 (Phase::Preparing, Some(home)) => {
-                    self.phase = Phase::Deciding;
+                    self.enter(Phase::Deciding);
                     let others = self.plan.shards.iter().enumerate();
                     let others = others.filter(|(at, it)| *at != home && it.is_writer);
                     let part = self.part(home, others.flat_map(|it| *it.1.id.as_bytes()).collect());
@@ -301,12 +333,12 @@ impl Attempt {
                 }
                 (Phase::Deciding, _) => self.finish(Phase::Committing),
                 (Phase::Preparing | Phase::Committing, _) => {
-                    self.phase = Phase::Committed;
+                    self.enter(Phase::Committed);
                     for at in self.select(|it| it.log_index.is_some()) {
                         self.send(at, Kind::Forget(Unit {}));
                     }
                 }
-                (Phase::Aborting(failure), _) => self.phase = Phase::Failed(failure.clone()),
+                (Phase::Aborting(failure), _) => self.enter(Phase::Failed(failure.clone())),
                 _ => return,
             }
         }
@@ -340,7 +372,7 @@ impl Attempt {
         match self.plan.compute(&self.requests, earliest_ms) {
             Ok(None) => self.prepare(),
             Ok(Some(job)) => {
-                self.phase = Phase::Computing;
+                self.enter(Phase::Computing);
                 self.requests[0].copied_bytes = job.keys.iter().map(|it| it.copy.len()).sum();
                 self.outputs.push_back(Output::Compute(self.id, job));
             }
@@ -376,7 +408,7 @@ impl Attempt {
         if self.peers.iter().map(|it| it.part.len()).sum::<usize>() > BYTES_MAX {
             return self.abort(Failure::TooLarge);
         }
-        self.phase = Phase::Preparing;
+        self.enter(Phase::Preparing);
         for at in 0..self.peers.len() {
             match self.plan.home {
                 Some(home) if home == at => {}
@@ -402,7 +434,7 @@ impl Attempt {
 
     fn abort(&mut self, failure: Failure) {
         assert!(self.is_undecided(), "only the home can abort after the decision was sent");
-        self.phase = Phase::Failed(failure);
+        self.enter(Phase::Failed(failure));
         for at in self.select(|it| it.is_involved) {
             self.send(at, Kind::Abort(false));
         }
@@ -410,12 +442,13 @@ impl Attempt {
 
     /// Passes the home's outcome on to the other writers.
     fn finish(&mut self, phase: Phase) {
-        self.phase = phase;
+        self.enter(phase);
         self.select(|it| it.is_involved).into_iter().for_each(|at| self.finish_on(at));
     }
 
     /// Sends a step that can be repeated. On the home, it settles a decision in doubt.
     fn finish_on(&mut self, at: usize) {
+        assert!(!self.is_undecided(), "only a decision needs to be confirmed");
         let commits = self.phase == Phase::Committing;
         self.request(at, if commits { Kind::Commit(Unit {}) } else { Kind::Abort(true) });
     }

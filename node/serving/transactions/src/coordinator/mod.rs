@@ -420,6 +420,7 @@ impl Coordinator {
                     };
                     self.finish(request, outcome);
                 }
+                debug_assert!(!plan.has_answers(), "each answer belongs to a call");
             }
             _ => requests.into_iter().for_each(|request| self.finish(request, Outcome::Unknown)),
         }
@@ -445,6 +446,20 @@ impl Coordinator {
     fn wake_task(&mut self) {
         let has_work = self.should_schedule || !self.outputs.is_empty();
         self.task.take_if(|_| has_work).into_iter().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+impl Coordinator {
+    /// Holds once [`Coordinator::poll`] is pending. `submitted` are the clients that have no outcome,
+    /// in ascending order.
+    pub(crate) fn check_invariants(&self, submitted: &[ClientId]) {
+        let requests = self.running.values().flat_map(|it| &it.requests).chain(&self.queue);
+        let mut clients: Vec<_> = requests.map(|it| it.options.client).collect();
+        clients.sort_unstable();
+        assert_eq!(clients, submitted, "each request is either queued or running");
+        assert!(self.queue.is_empty() || !self.running.is_empty(), "the queue waits for nothing");
+        self.waiters.check_invariants();
     }
 }
 

@@ -227,6 +227,10 @@ impl Plan {
         is_complete.then_some(out)
     }
 
+    pub(super) fn has_answers(&self) -> bool {
+        !self.answers.is_empty()
+    }
+
     fn merge(
         &mut self,
         request: &Request,

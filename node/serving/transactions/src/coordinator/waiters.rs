@@ -126,3 +126,15 @@ impl Waiter {
         was_parked
     }
 }
+
+#[cfg(test)]
+impl Waiters {
+    pub(super) fn check_invariants(&self) {
+        let mut by_key = BTreeMap::<_, BTreeSet<_>>::new();
+        for (client, Waiter { keys, since, .. }) in &self.by_client {
+            keys.iter()
+                .for_each(|key| by_key.entry(key.0).or_default().extend([(*since, *client)]));
+        }
+        assert_eq!(self.by_key, by_key);
+    }
+}

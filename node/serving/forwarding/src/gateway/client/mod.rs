@@ -158,6 +158,7 @@ impl Client {
 
     /// Begins a pipeline, whose first unit is for a leader.
     pub fn begin(&mut self, protocol: Protocol, has_caching_override: bool) {
+        debug_assert_eq!(self.phase, Phase::Idle, "a client has one pipeline at a time");
         self.pipeline.protocol = protocol;
         self.pipeline.has_caching_override = has_caching_override;
         if let Some(watch) = &self.watch {
@@ -191,6 +192,7 @@ impl Client {
         if self.units.is_empty() {
             return false;
         }
+        debug_assert!(self.phase == Phase::Idle && !self.is_in_flight(), "a pipeline starts once");
         if self.buffer.capacity() - self.buffer.len() > SPARE_BYTES_MAX {
             self.buffer.shrink_to_fit();
         }
@@ -462,5 +464,17 @@ impl Client {
             + self.buffer.capacity()
             + size_class(self.pipeline.commands.len())
             + self.units.capacity() * size_of::<Unit>()
+    }
+}
+
+#[cfg(test)]
+impl Client {
+    pub(super) fn check_invariants(&self, forwarder: &Forwarder) {
+        // A new stream asks only for the requests of the clients that the forwarder lists.
+        assert_eq!(self.is_held(), forwarder.held.contains_key(&self.id));
+        assert_eq!(self.phase == Phase::Idle, self.units.is_empty());
+        for request in &self.requests {
+            assert_eq!(request.is_in_doubt, !forwarder.is_connected(request.shard));
+        }
     }
 }

@@ -56,6 +56,7 @@ impl Client {
         let Some((request, stream)) = self.take_request(shard).zip(forwarder.stream(shard)) else {
             return;
         };
+        debug_assert!(!request.is_in_doubt, "a stream settles requests before it has responses");
         if response.replies.is_empty() {
             if response.is_locked {
                 // A timeout must not fail the other units, which may need no such lock.
@@ -167,6 +168,10 @@ impl Client {
         is_fatal: impl Fn(RequestId) -> bool,
     ) {
         let Settlement { shard, ref records, has_leader_failed, is_expired, .. } = *settlement;
+        debug_assert!(
+            self.requests.iter().all(|it| it.shard != shard || it.is_in_doubt),
+            "the client has learned that the previous stream has ended"
+        );
         if !is_expired {
             // The old leader tracked the keys of recovered replies, and nothing tracked broadcast
             // prefixes in between.

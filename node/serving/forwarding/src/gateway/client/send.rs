@@ -67,6 +67,11 @@ pub struct Target {
 impl Client {
     /// Sends, holds or answers the first unit.
     pub(super) fn send_next(&mut self, forwarder: &mut Forwarder, env: &impl Environment) {
+        assert!(
+            !self.is_in_flight() && self.units[0].needs_leader() && self.pipeline.unblock.is_none(),
+            "a unit that may have run, or was withdrawn, is not sent"
+        );
+        debug_assert_eq!(self.pipeline.acl_version, forwarder.acl_version);
         (self.phase, self.pipeline.generation) = (Phase::Ready, forwarder.generation);
         self.pipeline.is_watch = matches!(self.units[0].kind, UnitKind::Watch);
         if let Err(answer) = self.try_send(forwarder, env) {
@@ -215,6 +220,10 @@ impl Client {
         env: &impl Environment,
     ) {
         let Target { shard, needs_ownership } = target;
+        assert!(
+            !self.is_submitted && self.requests.iter().all(|it| it.is_part && it.shard != shard),
+            "only parts for different shards are in flight together"
+        );
         forwarder.stats.requests += 1;
         let stream = forwarder.stream(shard).expect("the caller has found the stream");
         if !self.proxies.iter().any(|it| it.shard == shard && it.has_settings) {

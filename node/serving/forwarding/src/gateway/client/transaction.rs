@@ -105,6 +105,7 @@ impl Client {
             unit.is_sent = units_left > 0 && unit.needs_leader();
             units_left -= usize::from(unit.is_sent);
         }
+        assert!(!self.is_in_flight(), "a transaction is the only request of its client");
         self.is_submitted = true;
         forwarder.coordinator.submit(request, shards, env.now());
         Ok(())

@@ -2,6 +2,8 @@
 //!
 //! With three shards, the keys `b`, `c` and `a` are on the first, the second and the third.
 
+mod randomized;
+
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::task::{Context, Poll, Waker};
@@ -31,6 +33,7 @@ const LINK: Link = Link::Remote { chunk_bytes: 64 << 10 };
 struct Node {
     topology: Topology,
     now: Instant,
+    is_output_full: bool,
 }
 
 impl Environment for Node {
@@ -53,6 +56,7 @@ impl Environment for Node {
     fn route(&self, _: &Forwarder, command: &[u8], db: u16, _: &[ShardId]) -> Route {
         let target = Target { shard: self.shard_of(command, db).unwrap(), needs_ownership: false };
         let split = match &*words(command)[0] {
+            "broadcast" => Some(Split::by_shard(ShardMerge::AllSucceeded)),
             "flushdb" => Some(Split::by_slot(ShardMerge::AllSucceeded, None, 0)),
             "keys" => Some(Split::by_slot(ShardMerge::Concatenate, None, 0)),
             _ => None,
@@ -83,7 +87,7 @@ impl Environment for Node {
     }
 
     fn is_output_full(&self) -> bool {
-        false
+        self.is_output_full
     }
 
     fn reply_bytes_max(&self) -> usize {
@@ -144,7 +148,7 @@ struct Cluster {
     is_full: bool,
 }
 
-impl Cluster {
+impl Node {
     fn new(shards: u8) -> Self {
         let mut ids = (1..).map(|number| ShardId::new([number; 20]));
         let options = PlanOptions {
@@ -162,9 +166,16 @@ impl Cluster {
         let nodes = (1..=shards).map(|it| (NodeId::new([it; 20]), address(it))).collect();
         let mut topology = Topology::unformed();
         topology.apply(Change::form(&Plan::new(nodes, options).unwrap()));
+        Node { topology, now: Instant::now(), is_output_full: false }
+    }
+}
+
+impl Cluster {
+    fn new(shards: u8) -> Self {
+        let node = Node::new(shards);
         let mut cluster = Cluster {
-            forwarder: Forwarder::new(topology.shards()[0].id, 0),
-            node: Node { topology, now: Instant::now() },
+            forwarder: Forwarder::new(node.topology.shards()[0].id, 0),
+            node,
             clients: (1..=3).map(|id| (id, (Client::new(id), Vec::new()))).collect(),
             leaders: Vec::new(),
             is_full: false,
