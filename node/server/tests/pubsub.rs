@@ -86,6 +86,7 @@ fn resp2_subscriber_is_limited_to_pubsub_commands() {
             ("GET a", "get"),
             ("config GET maxclients", "config|get"),
             ("HELLO 3", "hello"),
+            ("SLOWLOG RESET", "slowlog|reset"),
             ("PUBLISH a b", "publish"),
         ] {
             let error = format!(

@@ -118,6 +118,8 @@ fn script_has_permissions_of_caller() {
         let slowlog = "EVAL \"return redis.pcall('slowlog', 'len')\" 0";
         let no_slowlog = no_del.replace("'del'", "'slowlog|len'");
         al.assert_reply(slowlog, &no_slowlog).await;
+        let commandlog = "EVAL \"return redis.pcall('commandlog', 'len', 'slow')\" 0";
+        al.assert_reply(commandlog, &no_del.replace("'del'", "'commandlog|len'")).await;
         al.send(format!("MULTI\r\n{del}\r\nEXEC\r\n").as_bytes()).await;
         al.expect(&format!("+OK\r\n+QUEUED\r\n*1\r\n{no_del}")).await;
 

@@ -8,16 +8,15 @@ use std::sync::LazyLock;
 
 use quoris_engine::Args;
 use quoris_engine::acl::{CommandCatalog, Permissions, RuleFormat};
-use quoris_engine::commands::FAMILIES;
+use quoris_engine::commands;
 use quoris_engine::spec::Flags;
 use quoris_resp::Span;
 
 use crate::lines;
 use crate::replica::escape;
 
-pub static CATALOG: LazyLock<CommandCatalog> = LazyLock::new(|| {
-    CommandCatalog::new(FAMILIES.iter().copied().flatten().map(|command| (command, false)))
-});
+pub static CATALOG: LazyLock<CommandCatalog> =
+    LazyLock::new(|| CommandCatalog::new(commands::all().map(|command| (command, false))));
 
 pub fn check(input: &[u8]) -> bool {
     let mut lines = lines(input);

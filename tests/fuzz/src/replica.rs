@@ -113,7 +113,7 @@ impl Replica {
                 let _ =
                     self.engine.read(params, command, args, &mut writer.with_limit(BUDGET_BYTES));
             }
-            Run::Write(_) => {
+            Run::Write(..) => {
                 let mut entry = self.engine.begin_entry(stamp, INTERESTS);
                 assert_eq!(entry.run_payload(&budget), Ok(0));
                 let _ = entry.run(db, command, args, &mut writer);

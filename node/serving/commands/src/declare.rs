@@ -5,7 +5,8 @@ use std::rc::Rc;
 use quoris_engine::command::ReadHandler;
 use quoris_engine::spec::Spec;
 use quoris_engine::{Args, Command, Result, Run};
-pub use quoris_gateway::registry::Scope;
+use quoris_gateway::registry::DispatchRules;
+pub use quoris_gateway::registry::{MultiRole, Pipelining, Requirement, Scope};
 use quoris_gateway::session::{Origin, Session};
 use quoris_gateway::{Gateway, Outcome};
 use quoris_resp::Writer;
@@ -91,6 +92,7 @@ impl AnyHandler {
 pub struct NodeCommand {
     pub command: Command,
     pub(crate) handlers: Handlers,
+    pub(crate) rules: DispatchRules,
 }
 
 /// The implementation of a [`NodeCommand`].
@@ -106,27 +108,50 @@ pub(crate) enum Handlers {
 impl NodeCommand {
     /// A command without subcommands.
     pub const fn new(scope: Scope, spec: Spec, run: Handler) -> Self {
-        let handlers = Handlers::One(scope, AnyHandler::General(run));
-        NodeCommand { command: Command { spec, run: Run::Node }, handlers }
+        Self::ordinary(&spec, Run::Node, Handlers::One(scope, AnyHandler::General(run)))
     }
 
     /// A command without subcommands that neither fails nor waits.
     pub const fn infallible(scope: Scope, spec: Spec, run: InfallibleHandler) -> Self {
-        let handlers = Handlers::One(scope, AnyHandler::Infallible(run));
-        NodeCommand { command: Command { spec, run: Run::Node }, handlers }
+        Self::ordinary(&spec, Run::Node, Handlers::One(scope, AnyHandler::Infallible(run)))
     }
 
     /// A command that only has subcommands; see [`subcommands!`](crate::subcommands).
     pub const fn container(spec: Spec, subs: Subcommands) -> Self {
-        NodeCommand {
-            command: Command { spec: spec.arity(-2), run: Run::Container(subs.commands) },
-            handlers: Handlers::Container(subs.node_commands, None),
-        }
+        let handlers = Handlers::Container(subs.node_commands, None);
+        Self::ordinary(&spec.arity(-2), Run::Container(subs.commands), handlers)
     }
 
     /// A subcommand that reads the data like a command of the engine, and is routed like one.
     pub const fn reading(spec: Spec, run: ReadHandler) -> Self {
-        NodeCommand { command: Command { spec, run: Run::Read(run) }, handlers: Handlers::Engine }
+        spec.assert_complete();
+        Self::ordinary(&spec, Run::Read(run), Handlers::Engine)
+    }
+
+    const fn ordinary(spec: &Spec, run: Run, handlers: Handlers) -> Self {
+        NodeCommand {
+            command: Command { spec: *spec, run },
+            handlers,
+            rules: DispatchRules::ORDINARY,
+        }
+    }
+
+    #[must_use]
+    pub const fn multi_role(mut self, role: MultiRole) -> Self {
+        self.rules.multi_role = role;
+        self
+    }
+
+    #[must_use]
+    pub const fn pipelining(mut self, pipelining: Pipelining) -> Self {
+        self.rules.pipelining = pipelining;
+        self
+    }
+
+    #[must_use]
+    pub const fn requirement(mut self, requirement: Requirement) -> Self {
+        self.rules.requirement = Some(requirement);
+        self
     }
 
     /// Sets the handler for a container that is called without a subcommand.

@@ -3,8 +3,9 @@
 use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
+use quoris_engine::spec::{DataScope, Traits};
 use quoris_engine::{Args, Engine, Result};
-use quoris_gateway::registry::{Merge, Registry};
+use quoris_gateway::registry::{DispatchRules, Merge, Registry};
 use quoris_gateway::session::Session;
 use quoris_gateway::{NodeCommands, Outcome, node_error};
 use quoris_resp::Writer;
@@ -14,8 +15,8 @@ use quoris_shard_api::CommandInfo;
 use crate::all_nodes;
 use crate::declare::{AnyHandler, Handlers, NodeCommand, NodeCx, Scope};
 use crate::handlers::FAMILIES;
-use crate::handlers::function::cluster_wide_handler;
-use crate::handlers::script::NODE_SUBCOMMANDS;
+use crate::handlers::function::change_functions;
+use crate::handlers::script::{self, NODE_SUBCOMMANDS};
 use crate::server::Server;
 
 /// Returns the table of all commands, and the node's handler for each of its entries.
@@ -24,9 +25,9 @@ pub(crate) fn build() -> (Registry, Vec<Option<AnyHandler>>) {
         .map(|node| (&node.command, matches!(node.handlers, Handlers::Container(_, Some(_)))));
     let mut handlers = Vec::new();
     let registry = Registry::new(commands, |info| {
-        let (scope, handler) = find_handler(info).unzip();
+        let (declared, handler) = find_handler(info).unzip();
         handlers.push(handler);
-        scope
+        declared
     });
     (registry, handlers)
 }
@@ -67,28 +68,34 @@ fn node_commands() -> impl Iterator<Item = &'static NodeCommand> {
 }
 
 /// Returns the node's handler for a command or subcommand, or `None` if only the engine runs it.
-fn find_handler(info: &CommandInfo) -> Option<(Scope, AnyHandler)> {
-    let (container, name) = (info.container, info.command.spec.name);
-    let top_level = container.unwrap_or(name);
-    let Some(mut node) = node_commands().find(|node| node.command.spec.name == top_level) else {
-        let listed =
-            NODE_SUBCOMMANDS.iter().find(|listed| (Some(listed.0), listed.1) == (container, name));
-        let (scope, handler) = match listed {
-            Some(&(.., scope, handler)) => (scope, handler),
-            None => (Scope::ClusterSetting, cluster_wide_handler(container, name)?),
-        };
-        return Some((scope, AnyHandler::General(handler)));
-    };
-    if let (Handlers::Container(subcommands, _), Some(_)) = (node.handlers, container) {
-        node = subcommands.iter().find(|subcommand| subcommand.command.spec.name == name)?;
-    }
-    match node.handlers {
-        Handlers::One(scope, handler) => Some((scope, handler)),
-        Handlers::Container(_, default_handler) => {
-            default_handler.map(|(scope, run)| (scope, AnyHandler::General(run)))
+fn find_handler(info: &CommandInfo) -> Option<((Scope, DispatchRules), AnyHandler)> {
+    let (container, spec) = (info.container, &info.command.spec);
+    let (scope, rules, handler) = match spec.scope {
+        Some(DataScope::Libraries) => {
+            (Scope::ClusterSetting, DispatchRules::ORDINARY, AnyHandler::General(change_functions))
         }
-        Handlers::Engine => None,
-    }
+        Some(DataScope::Node) => {
+            let listed =
+                NODE_SUBCOMMANDS.iter().find(|it| (Some(it.0), it.1) == (container, spec.name));
+            let &(.., scope, handler) = listed.expect("the node has a handler for the subcommand");
+            (scope, script::RULES, AnyHandler::General(handler))
+        }
+        _ => {
+            let top_level = container.unwrap_or(spec.name);
+            let mut node = node_commands().find(|node| node.command.spec.name == top_level)?;
+            if let (Handlers::Container(subcommands, _), Some(_)) = (node.handlers, container) {
+                node = subcommands.iter().find(|it| it.command.spec.name == spec.name)?;
+            }
+            match node.handlers {
+                Handlers::One(scope, handler) => (scope, node.rules, handler),
+                Handlers::Container(_, Some((scope, run))) => {
+                    (scope, node.rules, AnyHandler::General(run))
+                }
+                Handlers::Container(_, None) | Handlers::Engine => return None,
+            }
+        }
+    };
+    Some(((scope, rules), handler))
 }
 
 impl NodeCommands for Server {
@@ -130,7 +137,7 @@ impl NodeCommands for Server {
         command_index: u16,
     ) -> Option<LocalBoxFuture<'static, Result>> {
         let entry = self.gateway.registry.entry(command_index);
-        if (entry.container, entry.command.spec.name) != (None, "info") {
+        if !entry.has_trait(Traits::NEEDS_PEER_REPORTS) {
             return None;
         }
         Some(Box::pin(async move {
@@ -171,6 +178,35 @@ mod tests {
         ];
         for (line, expected) in table {
             assert_eq!(find_name(&registry, line).as_deref(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn declarations_find_password_arguments() {
+        let registry = registry();
+        let table: &[(&str, &[usize])] = &[
+            ("AUTH secret", &[1]),
+            ("auth default secret", &[1, 2]),
+            ("HELLO 3 AUTH default secret SETNAME x", &[3, 4]),
+            ("hello 3 setname x", &[]),
+            ("hello 3 auth", &[]),
+            ("MIGRATE host 1 key 0 9 COPY AUTH secret KEYS auth x", &[8]),
+            ("migrate host 1 key 0 9 auth2 me secret", &[7, 8]),
+            ("migrate host 1 key 0 9 auth", &[]),
+            ("config set maxclients 9 REQUIREPASS secret", &[5]),
+            ("config set hz 1 requirepass", &[]),
+            ("ACL SETUSER al on >secret", &[2, 3, 4]),
+            ("acl deluser al", &[2]),
+            ("cluster secret accept 1 sealed", &[4]),
+            ("acl cat read", &[]),
+            ("set auth secret", &[]),
+        ];
+        for (request, expected) in table {
+            let (mut spans, mut buffer) = (Vec::new(), Vec::new());
+            split_words(request.as_bytes(), &mut spans, &mut buffer).expect("balanced quotes");
+            let args = Args::new(&buffer, &spans);
+            let secrets = registry.find(&args).expect(request).command.spec.secrets;
+            assert_eq!(secrets.map(|find| find(&args)).unwrap_or_default(), *expected, "{request}");
         }
     }
 

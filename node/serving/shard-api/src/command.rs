@@ -1,10 +1,12 @@
 //! The properties of commands that both the frontend and the shard need.
 
 use quoris_engine::blocking_reads;
-use quoris_engine::commands::{FAMILIES, read_only_variant};
+use quoris_engine::commands;
 use quoris_engine::growth::MemoryGrowth;
 use quoris_engine::scripting::ReadOnlyReason;
-use quoris_engine::spec::{BeginSearch, FindKeys, Flags, Group, KeyAccess, Spec};
+use quoris_engine::spec::{
+    BeginSearch, FindKeys, Flags, Group, KeyAccess, ScriptRole, Spec, Traits,
+};
 use quoris_engine::{Args, Command, Run};
 
 /// The key positions of a command, precomputed for routing.
@@ -72,8 +74,12 @@ impl CommandInfo {
         container: Option<&'static str>,
     ) -> Self {
         let spec = &command.spec;
-        let is_data_command = matches!(command.run, Run::Read(_) | Run::Write(_) | Run::Script(_));
-        let read_variant = read_only_variant(container, spec.name);
+        let is_data_command = matches!(command.run, Run::Read(_) | Run::Write(..) | Run::Script(_));
+        let runs_script = matches!(
+            spec.script_role,
+            Some(ScriptRole::RunsSource | ScriptRole::RunsDigest | ScriptRole::RunsFunction)
+        );
+        let read_variant = spec.read_variant.or(runs_script.then_some(command));
         CommandInfo {
             command_index,
             command,
@@ -82,7 +88,7 @@ impl CommandInfo {
             read_variant,
             uses_interpreter: read_variant.is_some() || matches!(command.run, Run::Script(_)),
             is_leader_only_read: is_leader_only_read(command, container),
-            observes_data: observes_data(container, spec.name),
+            observes_data: spec.traits.has(Traits::OBSERVES_DATA),
             needs_budget: !matches!(spec.growth, MemoryGrowth::Proportional),
             is_cheap: spec.flags.has(Flags::FAST) || is_data_command && spec.complexity == "O(1)",
         }
@@ -131,24 +137,24 @@ impl CommandInfo {
     pub fn has(&self, flag: Flags) -> bool {
         self.command.spec.flags.has(flag)
     }
+
+    #[inline]
+    pub fn has_trait(&self, traits: Traits) -> bool {
+        self.command.spec.traits.has(traits)
+    }
+
+    #[inline]
+    pub fn has_role(&self, role: ScriptRole) -> bool {
+        self.command.spec.script_role == Some(role)
+    }
 }
 
 fn is_leader_only_read(command: &Command, container: Option<&str>) -> bool {
     let (spec, top_level) = (&command.spec, container.unwrap_or(command.spec.name));
-    let is_in_engine = || FAMILIES.iter().copied().flatten().any(|it| it.spec.name == top_level);
+    let is_in_engine = || commands::all().any(|it| it.spec.name == top_level);
     let names_keys = spec.key_specs.iter().flatten().any(|keys| keys.access != KeyAccess::NOT_KEY);
     let is_bounded = names_keys && !spec.is_superlinear || spec.flags.has(Flags::FAST);
     matches!(command.run, Run::Read(_)) && !(is_bounded && is_in_engine())
-}
-
-/// See [`CommandInfo::observes_data`]. `INFO` must answer without a quorum, so it reports the
-/// committed key counts instead of waiting.
-fn observes_data(container: Option<&str>, name: &str) -> bool {
-    match container {
-        Some("cluster") => matches!(name, "countkeysinslot" | "getkeysinslot" | "slot-stats"),
-        Some(container) => matches!(container, "debug" | "memory"),
-        None => name == "debug",
-    }
 }
 
 fn key_positions(spec: &Spec) -> Keys {

@@ -80,7 +80,7 @@ pub use apply::{blocking_reads, inspect, sessions, snapshot, transactions};
 pub use command::context::{LookupStats, ReadCx, ScriptCx, WriteCx};
 pub use command::effects::{Effects, Interests};
 pub use command::propagation::{ReplicationBuffer, ReplicationStream, ResyncStatus};
-pub use command::{Args, Command, CommandTable, PreparedKey, Run};
+pub use command::{Args, Command, CommandTable, PreparedKey, Propagation, Run};
 pub use command::{acl, effects, growth, options, scripting, spec};
 pub use error::{CommandError, Result};
 pub use keyspace::boxed::Boxed;

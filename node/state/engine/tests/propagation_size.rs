@@ -2,7 +2,8 @@
 //! the size of the changed collection, so that propagation cannot stall the node.
 //! `quoris.replication-stream` enables the stream.
 
-use quoris_engine::{Engine, Rng, Run};
+use quoris_engine::spec::{KeyAccess, KeySpec};
+use quoris_engine::{Command, Engine, Propagation, Rng, Run};
 
 use crate::support::generate::{commands, request};
 use crate::support::session::Session;
@@ -14,31 +15,12 @@ const REQUESTS: usize = 12;
 /// Bytes that any command may propagate, in addition to a multiple of its request and reply size.
 const OVERHEAD_BYTES: usize = 4096;
 
-/// Commands that are exempt because they write whole keys or remove entries one by one.
-const EXEMPT: [&str; 22] = [
-    "bitop",
-    "georadius",
-    "georadiusbymember",
-    "geosearchstore",
-    "getset",
-    "pfmerge",
-    "quoris.import",
-    "quoris.setting",
-    "restore",
-    "restore-asking",
-    "sdiffstore",
-    "set",
-    "sinterstore",
-    "sort",
-    "sunionstore",
-    "xadd",
-    "xtrim",
-    "zdiffstore",
-    "zinterstore",
-    "zrangestore",
-    "zunionstore",
-    "load",
-];
+/// Whether a command may propagate a whole collection, because it stores one.
+fn stores_whole_value(command: &Command) -> bool {
+    let overwrites = |keys: &KeySpec| keys.access == KeyAccess::OVERWRITE;
+    matches!(command.run, Run::Write(Propagation::Values, _))
+        && command.spec.key_specs.iter().flatten().any(overwrites)
+}
 
 /// Runs a command that must succeed, and returns how many bytes it added to the replication stream.
 fn run_and_measure(session: &mut Session, line: &str) -> usize {
@@ -95,7 +77,9 @@ fn propagation_is_proportional_to_the_change() {
     let mut session = populated_session();
     let mut rng = Rng::new(1);
     for (container, command) in commands(&session.engine) {
-        if !matches!(command.run, Run::Write(_)) || EXEMPT.contains(&command.spec.name) {
+        // Trimming removes any number of entries one by one, and has its own test.
+        let trims = matches!(command.spec.name, "xadd" | "xtrim");
+        if !matches!(command.run, Run::Write(..)) || stores_whole_value(command) || trims {
             continue;
         }
         for _ in 0..REQUESTS {

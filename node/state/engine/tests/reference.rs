@@ -1,7 +1,7 @@
 //! Generates the data command reference page from the command specs and compares it with the
 //! checked-in copy.
 
-use quoris_engine::commands::FAMILIES;
+use quoris_engine::commands;
 use quoris_engine::spec::Group;
 
 use crate::support::page;
@@ -43,7 +43,7 @@ const GROUPS: [(Group, &str); 13] = [
 /// To update the page, run `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine reference::`.
 #[test]
 fn reference_page_is_up_to_date() {
-    let all = page::named_commands(FAMILIES.iter().copied().flatten());
+    let all = page::named_commands(commands::all());
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/commands.md");
     page::check(path, &page::markdown(INTRODUCTION, &GROUPS, &all));
 }

@@ -167,7 +167,7 @@ proptest! {
                 }
                 let args = quoris_engine::Args::new(&bytes, &spans);
                 let Ok((_, command)) = applying.engine().table().resolve_checked(&args) else { continue };
-                if !matches!(command.run, Run::Write(_)) {
+                if !matches!(command.run, Run::Write(..)) {
                     continue;
                 }
                 encode_command(&mut payload, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use quoris_engine::acl::{CommandCatalog, Permissions};
-use quoris_engine::commands::FAMILIES;
+use quoris_engine::commands;
 use quoris_engine::scripting::Caller;
 
 use crate::support::reply::Reply;
@@ -11,7 +11,7 @@ use crate::support::session::Session;
 
 /// Returns a session whose scripts run as `al`, a user with two selectors.
 fn limited_session() -> Session {
-    let catalog = CommandCatalog::new(FAMILIES.iter().copied().flatten().map(|it| (it, false)));
+    let catalog = CommandCatalog::new(commands::all().map(|it| (it, false)));
     let mut permissions = Permissions::new(false);
     for rule in ["~a*", "%R~r*", "+get", "+set", "(~b +incr)"] {
         permissions.apply_rule(rule.as_bytes(), &catalog, false).expect("the rule is valid");

@@ -8,6 +8,7 @@
 use proptest::prelude::*;
 use quoris_engine::SlotSet;
 use quoris_engine::snapshot::{Loader, RdbToCommands};
+use quoris_engine::spec::Flags;
 use quoris_engine::{Engine, Rng, Slot, SlotState, WorkBudget};
 
 use crate::support::generate::{commands, request};
@@ -130,7 +131,7 @@ impl Migration {
         let all = commands(&self.source.engine);
         let (container, command) = all[self.rng.below(all.len())];
         // Skip internal commands, which only a leader proposes.
-        if command.spec.name.starts_with("quoris.") {
+        if command.spec.flags.has(Flags::INTERNAL) {
             return;
         }
         let args = request(command, container, &mut self.rng);

@@ -130,7 +130,7 @@ fn scripts_in_the_log_are_refused() {
 
 fn run_random_write(entry: &mut SpeculativeEntry, engine: &RefCell<Engine>, rng: &mut Rng) {
     let mut writes = commands(&engine.borrow());
-    writes.retain(|(_, command)| matches!(command.run, Run::Write(_)));
+    writes.retain(|(_, command)| matches!(command.run, Run::Write(..)));
     let (container, command) = writes[rng.below(writes.len())];
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
     for arg in request(command, container, rng) {

@@ -81,7 +81,7 @@ impl ClusterView {
     }
 
     /// Whether the topology group has applied the plan on this node since it started.
-    pub(crate) fn is_formed(&self) -> bool {
+    pub fn is_formed(&self) -> bool {
         self.is_formed.get()
     }
 

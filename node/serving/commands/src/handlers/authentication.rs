@@ -17,7 +17,8 @@ const AUTH: NodeCommand = NodeCommand::new(
     Scope::Connection,
     Spec::new("auth", Group::Connection, "1.0.0", "Authenticates the connection.")
         .args(&[string("username").optional(), string("password")])
-        .flags(LOGIN_FLAGS),
+        .flags(LOGIN_FLAGS)
+        .secrets(|args| (1..args.len()).collect()),
     auth,
 );
 

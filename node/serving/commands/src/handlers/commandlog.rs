@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use quoris_engine::options::Keyword;
-use quoris_engine::spec::{Arg, Flags, Group, Spec, integer, string};
+use quoris_engine::spec::{Arg, Flags, Group, Spec, Traits, integer, string};
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::Outcome;
 use quoris_gateway::observe::Instruments;
@@ -13,7 +13,7 @@ use quoris_resp::{Writer, parse_i64};
 use super::help;
 use super::slowlog::{COUNT_TOO_LOW, merge_entries, write_entries};
 use crate::all_nodes::merge;
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope, reply_ok};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[COMMANDLOG];
@@ -37,9 +37,11 @@ const GET: NodeCommand = NodeCommand::new(
         .sub_args(&[integer("count"), TYPE])
         .flags(FLAGS)
         .complexity("O(N) where N is the number of entries returned")
-        .tips(&[ALL_NODES, NONDETERMINISTIC]),
+        .tips(&[ALL_NODES, NONDETERMINISTIC])
+        .traits(Traits::DASHBOARD_POLL),
     get,
-);
+)
+.requirement(Requirement::Lease);
 
 /// COMMANDLOG HELP
 const HELP: NodeCommand =
@@ -55,7 +57,8 @@ const LEN: NodeCommand = NodeCommand::new(
         .flags(FLAGS)
         .tips(&[ALL_NODES, "response_policy:agg_sum", NONDETERMINISTIC]),
     len,
-);
+)
+.requirement(Requirement::None);
 
 /// COMMANDLOG RESET type
 const RESET: NodeCommand = NodeCommand::new(

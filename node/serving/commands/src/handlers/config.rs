@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use quoris_config::{Change, Config, ConfiguredUser, Directive, SetError};
 use quoris_engine::acl::RuleFormat;
-use quoris_engine::spec::{Flags, Group, Spec, block, string};
+use quoris_engine::spec::{Flags, Group, Spec, Traits, block, string};
 use quoris_engine::{Args, CommandError, Result, Settings};
 use quoris_gateway::multi::SETTING_COMMAND;
 use quoris_gateway::users::AclTable;
@@ -22,7 +22,7 @@ use super::acl::commit::{Edit, commit_change};
 use super::help;
 use crate::all_nodes::merge;
 use crate::cluster_settings;
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{MultiRole, NodeCommand, NodeCx, Requirement, Scope, reply_ok};
 use crate::reconfigure::{apply_change, complete_change, reserve_clients, roll_back};
 use crate::server::Server;
 use crate::settings::{bind_addresses, cluster_options};
@@ -41,7 +41,10 @@ const CONFIG: NodeCommand = NodeCommand::container(
 );
 
 const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
-    Spec::new(name, Group::Server, since, summary).sub_args(&[]).flags(FLAGS)
+    Spec::new(name, Group::Server, since, summary)
+        .sub_args(&[])
+        .flags(FLAGS)
+        .traits(Traits::WAITS_FOR_OWN_WRITES)
 }
 
 /// `CONFIG GET parameter [parameter ...]`
@@ -49,9 +52,11 @@ const GET: NodeCommand = NodeCommand::infallible(
     Scope::Connection,
     subcommand_spec("get", "2.0.0", "Returns directives by name or pattern.")
         .sub_args(&[string("parameter").multiple()])
-        .complexity("O(N) when N is the number of configuration parameters provided"),
+        .complexity("O(N) when N is the number of configuration parameters provided")
+        .traits(Traits::DASHBOARD_POLL),
     get,
-);
+)
+.requirement(Requirement::None);
 
 /// CONFIG HELP
 const HELP: NodeCommand =
@@ -84,9 +89,11 @@ const SET: NodeCommand = NodeCommand::new(
     subcommand_spec("set", "2.0.0", "Changes directives.")
         .sub_args(&[block("data", &[string("parameter"), string("value")]).multiple()])
         .complexity("O(N) when N is the number of configuration parameters provided")
-        .tips(ALL_NODES),
+        .tips(ALL_NODES)
+        .secrets(sensitive_values),
     set,
-);
+)
+.multi_role(MultiRole::ConfigSet);
 
 /// Directives that require the listeners to be rebound.
 const LISTENER_DIRECTIVES: [&str; 3] = ["port", "tls-port", "bind"];
@@ -105,6 +112,14 @@ const HELP_LINES: &[&str] = &[
     "REWRITE",
     "    Rewrite the configuration file.",
 ];
+
+fn sensitive_values(args: &Args<'_>) -> Vec<usize> {
+    let is_sensitive = |name| {
+        let name = str::from_utf8(name).unwrap_or_default();
+        quoris_config::table::lookup(name).is_some_and(|directive| directive.sensitive)
+    };
+    (3..args.len()).step_by(2).filter(|index| is_sensitive(args.get(index - 1))).collect()
+}
 
 fn get(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     // An earlier command of this transaction may have changed a replicated setting.

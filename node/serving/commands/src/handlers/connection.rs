@@ -1,12 +1,12 @@
 //! Commands that act on the connection itself.
 
 use quoris_engine::options;
-use quoris_engine::spec::{Categories, Flags, Group, Spec, integer, string};
+use quoris_engine::spec::{Categories, Flags, Group, Spec, Traits, integer, string};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{MultiRole, NodeCommand, NodeCx, Pipelining, Scope, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] =
     &[PING, ECHO, SELECT, RESET, QUIT, READONLY, READWRITE, ASKING];
@@ -22,9 +22,11 @@ const PING: NodeCommand = NodeCommand::new(
     Spec::new("ping", Group::Connection, "1.0.0", "Returns the server's liveness response.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .args(&[string("message").optional()])
-        .flags(Flags::FAST),
+        .flags(Flags::FAST)
+        .traits(Traits::ALLOW_SUBSCRIBED),
     ping,
-);
+)
+.pipelining(Pipelining::AtDelivery);
 
 /// ECHO message
 const ECHO: NodeCommand = NodeCommand::infallible(
@@ -33,7 +35,8 @@ const ECHO: NodeCommand = NodeCommand::infallible(
         .args(&[string("message")])
         .flags(FAST),
     |_, args, reply| reply.bulk(&args[1]),
-);
+)
+.pipelining(Pipelining::AtDelivery);
 
 /// SELECT index
 const SELECT: NodeCommand = NodeCommand::new(
@@ -42,24 +45,30 @@ const SELECT: NodeCommand = NodeCommand::new(
         .args(&[integer("index")])
         .flags(FAST),
     select,
-);
+)
+.multi_role(MultiRole::Select)
+.pipelining(Pipelining::AtDispatch);
 
 /// RESET
 const RESET: NodeCommand = NodeCommand::infallible(
     Scope::Connection,
     Spec::new("reset", Group::Connection, "6.2.0", "Resets the connection to its initial state.")
-        .flags(LOGIN_FLAGS),
+        .flags(LOGIN_FLAGS)
+        .traits(Traits::ALLOW_SUBSCRIBED.or(Traits::CHANGES_CLIENT_SETTINGS)),
     reset,
-);
+)
+.multi_role(MultiRole::NotQueued);
 
 /// QUIT
 const QUIT: NodeCommand = NodeCommand::new(
     Scope::Connection,
     Spec::new("quit", Group::Connection, "1.0.0", "Closes the connection.")
         .arity(-1)
-        .flags(LOGIN_FLAGS),
+        .flags(LOGIN_FLAGS)
+        .traits(Traits::ALLOW_SUBSCRIBED),
     quit,
-);
+)
+.multi_role(MultiRole::NotQueued);
 
 /// READONLY
 const READONLY: NodeCommand = NodeCommand::new(
@@ -69,14 +78,16 @@ const READONLY: NodeCommand = NodeCommand::new(
         .redis_difference("Also accepted with `cluster-enabled no`.")
         .flags(FAST),
     readonly,
-);
+)
+.pipelining(Pipelining::AtDispatch);
 
 /// READWRITE
 const READWRITE: NodeCommand = NodeCommand::new(
     Scope::Connection,
     READONLY.command.spec.sibling("readwrite", "3.0.0", "Reverts READONLY."),
     readwrite,
-);
+)
+.pipelining(Pipelining::AtDispatch);
 
 /// ASKING
 const ASKING: NodeCommand = NodeCommand::infallible(
@@ -94,7 +105,8 @@ const ASKING: NodeCommand = NodeCommand::infallible(
     )
     .flags(FAST),
     |_, _, reply| reply.ok(),
-);
+)
+.pipelining(Pipelining::AtDelivery);
 
 fn ping(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if args.len() < 3 && cx.session.is_subscriber() && !reply.is_resp3() {

@@ -9,18 +9,17 @@ use quoris_resp::{Writer, encode_command};
 use quoris_shard_api::parse_spans;
 use tokio::time::{Instant, sleep};
 
-use crate::declare::{Handler, NodeCx};
+use crate::declare::NodeCx;
 
 const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Returns the node handler for a `FUNCTION` subcommand that changes libraries. It replaces the
-/// engine's handler if the change must be cluster-wide.
-pub(crate) fn cluster_wide_handler(container: Option<&str>, name: &str) -> Option<Handler> {
-    let is_mutation = matches!(name, "delete" | "flush" | "load" | "restore");
-    (container == Some("function") && is_mutation).then_some(change_functions as Handler)
-}
-
-fn change_functions(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+/// Replaces the engine's handler of a subcommand that changes libraries, if the change must be
+/// cluster-wide.
+pub(crate) fn change_functions(
+    cx: &mut NodeCx<'_>,
+    args: Args<'_>,
+    _: &mut Writer<'_>,
+) -> Result<Outcome> {
     let mut request = Vec::new();
     encode_command(&mut request, args.from(0));
     cx.defer(async move |cx| {

@@ -1,6 +1,6 @@
 //! `HELLO`: protocol negotiation, with optional authentication and client name.
 
-use quoris_engine::spec::{Group, Spec, block, integer, string};
+use quoris_engine::spec::{Group, Spec, Traits, block, integer, string};
 use quoris_engine::{Args, CommandError, REDIS_VERSION, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::{Protocol, Writer, parse_i64};
@@ -24,9 +24,18 @@ const HELLO: NodeCommand = NodeCommand::new(
             ],
         )
         .optional()])
-        .flags(LOGIN_FLAGS),
+        .flags(LOGIN_FLAGS)
+        .traits(Traits::CHANGES_CLIENT_SETTINGS)
+        .traits(Traits::SETS_PROTOCOL)
+        .traits(Traits::DASHBOARD_POLL)
+        .secrets(credentials),
     hello,
 );
+
+fn credentials(args: &Args<'_>) -> Vec<usize> {
+    let option = args.find_keyword(2, "auth").filter(|index| index + 2 < args.len());
+    option.map_or_else(Vec::new, |index| vec![index + 1, index + 2])
+}
 
 fn hello(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let protocol = match args.try_get(1).map(parse_i64) {

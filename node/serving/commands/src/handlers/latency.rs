@@ -10,7 +10,7 @@ use quoris_resp::{Reply, Writer};
 
 use super::help;
 use crate::all_nodes::merge;
-use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[LATENCY];
@@ -60,7 +60,8 @@ const HISTOGRAM: NodeCommand = NodeCommand::infallible(
             "O(N) where N is the number of commands with latency information being retrieved.",
         ),
     histogram,
-);
+)
+.requirement(Requirement::None);
 
 /// LATENCY HISTORY event
 const HISTORY: NodeCommand = NodeCommand::infallible(
@@ -75,7 +76,8 @@ const LATEST: NodeCommand = NodeCommand::infallible(
     Scope::AllNodes(merge::with(merge_latest)),
     subcommand_spec("latest", "2.8.13", "Returns the newest sample of every event."),
     latest,
-);
+)
+.requirement(Requirement::None);
 
 /// `LATENCY RESET [event ...]`
 const RESET: NodeCommand = NodeCommand::infallible(

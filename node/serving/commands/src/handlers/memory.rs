@@ -1,6 +1,6 @@
 //! `MEMORY`: memory usage of the node and of individual keys.
 
-use quoris_engine::spec::{Group, KeyAccess, Spec, integer, key};
+use quoris_engine::spec::{Group, KeyAccess, Spec, Traits, integer, key};
 use quoris_engine::{Args, ReadCx, Result, error};
 use quoris_gateway::Outcome;
 use quoris_gateway::registry::NodeReply;
@@ -25,7 +25,7 @@ const MEMORY: NodeCommand = NodeCommand::container(
 );
 
 const fn subcommand_spec(name: &'static str, summary: &'static str) -> Spec {
-    Spec::new(name, Group::Server, "4.0.0", summary).sub_args(&[])
+    Spec::new(name, Group::Server, "4.0.0", summary).sub_args(&[]).traits(Traits::OBSERVES_DATA)
 }
 
 /// MEMORY DOCTOR
@@ -36,10 +36,11 @@ const DOCTOR: NodeCommand = NodeCommand::infallible(
 );
 
 /// MEMORY HELP
-const HELP: NodeCommand =
-    NodeCommand::new(Scope::Connection, help::spec("4.0.0"), |_, _, reply| {
-        help::write_help(reply, "MEMORY", HELP_LINES)
-    });
+const HELP: NodeCommand = NodeCommand::new(
+    Scope::Connection,
+    help::spec("4.0.0").traits(Traits::OBSERVES_DATA),
+    |_, _, reply| help::write_help(reply, "MEMORY", HELP_LINES),
+);
 
 /// MEMORY MALLOC-STATS
 const MALLOC_STATS: NodeCommand = NodeCommand::infallible(
@@ -75,7 +76,8 @@ const USAGE: NodeCommand = NodeCommand::reading(
             key("key").access(KeyAccess::PEEK),
             integer("count").after("SAMPLES").optional(),
         ])
-        .complexity("O(N) where N is the number of samples."),
+        .complexity("O(N) where N is the number of samples.")
+        .traits(Traits::NO_KEYMISS),
     usage,
 );
 

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use quoris_engine::spec::{
-    Arg, Categories, Group, KeyAccess, KeySpec, KeywordOption, Spec, block, integer, key, one_of,
-    string, token,
+    Arg, Categories, Group, KeyAccess, KeySpec, KeywordOption, Spec, Traits, block, integer, key,
+    one_of, string, token,
 };
 use quoris_engine::{Args, Result};
 use quoris_gateway::{Outcome, node_error};
@@ -59,9 +59,21 @@ const MIGRATE: NodeCommand = NodeCommand::new(
         )
         .complexity(
             "O(N) where N is the total size of the values, on both the source and the target.",
-        ),
+        )
+        .traits(Traits::NOT_IN_SCRIPTS)
+        .secrets(credentials),
     migrate,
 );
+
+fn credentials(args: &Args<'_>) -> Vec<usize> {
+    // Everything after `KEYS` is a key, even if it looks like an option.
+    let end = args.find_keyword(6, "keys").unwrap_or(args.len());
+    let values_after = |option, count: usize| {
+        let first = args.find_keyword(6, option).map_or(end, |index| index + 1);
+        first..(first + count).min(end)
+    };
+    values_after("auth", 1).chain(values_after("auth2", 2)).collect()
+}
 
 fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     if cx.session.in_exec.get() {

@@ -1,6 +1,6 @@
 //! `MONITOR`: streams every executed command to the client.
 
-use quoris_engine::spec::{Flags, Group, Spec};
+use quoris_engine::spec::{Flags, Group, Spec, Traits};
 use quoris_engine::{Args, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
@@ -14,7 +14,8 @@ const MONITOR: NodeCommand = NodeCommand::new(
     Scope::Special,
     Spec::new("monitor", Group::Server, "1.0.0", "Shows every command that the node runs.")
         .args(&[])
-        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE)),
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
+        .traits(Traits::DIVERTS_REPLIES),
     monitor,
 );
 

@@ -1,13 +1,13 @@
 //! Declarations and handlers of the transaction commands. Inside `MULTI`, the dispatcher handles
 //! `EXEC` itself, because it has to route it.
 
-use quoris_engine::spec::{Flags, Group, KeyAccess, Spec, key};
+use quoris_engine::spec::{Flags, Group, KeyAccess, Spec, Traits, key};
 use quoris_engine::{Args, Result};
 use quoris_gateway::multi::{CONDITIONS, condition_keys};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{MultiRole, NodeCommand, NodeCx, Pipelining, Requirement, Scope, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[DISCARD, EXEC, MULTI, UNWATCH, WATCH];
 
@@ -21,7 +21,9 @@ const DISCARD: NodeCommand = NodeCommand::new(
         .complexity("O(N), when N is the number of queued commands")
         .flags(FAST),
     discard,
-);
+)
+.multi_role(MultiRole::SessionOnly)
+.pipelining(Pipelining::AtDispatch);
 
 /// `EXEC [IFEQ key value | IFNE key value | NX key | XX key …]`
 const EXEC: NodeCommand = NodeCommand::new(
@@ -32,21 +34,28 @@ const EXEC: NodeCommand = NodeCommand::new(
         .complexity("Depends on commands in the transaction")
         .flags(BASE_FLAGS.or(Flags::SKIP_SLOWLOG)),
     |_, _, _| Err(node_error::EXEC_WITHOUT_MULTI),
-);
+)
+.multi_role(MultiRole::Exec)
+.requirement(Requirement::Lease);
 
 /// MULTI
 const MULTI: NodeCommand = NodeCommand::new(
     Scope::Connection,
-    Spec::new("multi", Group::Transactions, "1.2.0", "Starts a transaction.").flags(FAST),
+    Spec::new("multi", Group::Transactions, "1.2.0", "Starts a transaction.")
+        .flags(FAST)
+        .traits(Traits::DIVERTS_REPLIES),
     multi,
-);
+)
+.multi_role(MultiRole::SessionOnly)
+.pipelining(Pipelining::AtDispatch);
 
 /// UNWATCH
 const UNWATCH: NodeCommand = NodeCommand::new(
     Scope::Connection,
     Spec::new("unwatch", Group::Transactions, "2.2.0", "Stops watching all keys.").flags(FAST),
     unwatch,
-);
+)
+.pipelining(Pipelining::AtDispatch);
 
 /// `WATCH key [key ...]`
 const WATCH: NodeCommand = NodeCommand::new(
@@ -61,7 +70,8 @@ const WATCH: NodeCommand = NodeCommand::new(
     .complexity("O(1) for every key.")
     .flags(FAST),
     watch,
-);
+)
+.multi_role(MultiRole::Watch);
 
 fn multi(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let mut transaction = cx.session.transaction.borrow_mut();

@@ -6,7 +6,7 @@ use quoris_gateway::{Outcome, node_error};
 use quoris_interop::CopyScope;
 use quoris_resp::Writer;
 
-use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope};
 use crate::saves::SaveKind;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF];
@@ -27,7 +27,8 @@ const SAVE: NodeCommand = NodeCommand::new(
     .redis_difference("Other clients are served meanwhile; the log before the snapshot is deleted.")
     .flags(FLAGS.or(Flags::NO_MULTI)),
     save,
-);
+)
+.requirement(Requirement::Backup);
 
 /// `BGSAVE [SCHEDULE]`
 const BGSAVE: NodeCommand = NodeCommand::new(
@@ -37,7 +38,8 @@ const BGSAVE: NodeCommand = NodeCommand::new(
         .redis_difference("The process does not fork; the log before the snapshot is deleted.")
         .flags(FLAGS),
     bgsave,
-);
+)
+.requirement(Requirement::Backup);
 
 /// LASTSAVE
 const LASTSAVE: NodeCommand = NodeCommand::infallible(
@@ -47,7 +49,8 @@ const LASTSAVE: NodeCommand = NodeCommand::infallible(
         .categories(Categories::ADMIN.or(Categories::DANGEROUS))
         .flags(Flags::FAST.or(Flags::LOADING).or(Flags::STALE)),
     lastsave,
-);
+)
+.requirement(Requirement::None);
 
 /// BGREWRITEAOF
 const BGREWRITEAOF: NodeCommand = NodeCommand::new(

@@ -3,14 +3,14 @@
 use std::rc::Rc;
 
 use quoris_engine::options;
-use quoris_engine::spec::{Flags, Group, Spec, integer, string};
+use quoris_engine::spec::{Flags, Group, Spec, Traits, integer, string};
 use quoris_engine::{Args, Result, error};
 use quoris_gateway::Outcome;
 use quoris_interop::CopyScope;
 use quoris_interop::psync::{full_resync, resync};
 use quoris_resp::{Writer, parse_i64};
 
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope, reply_ok};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[PSYNC, SYNC, REPLCONF];
 
@@ -27,7 +27,8 @@ const PSYNC: NodeCommand = NodeCommand::new(
         )
         .flags(FLAGS.or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI)),
     psync,
-);
+)
+.requirement(Requirement::Lease);
 
 /// SYNC
 const SYNC: NodeCommand = NodeCommand::new(
@@ -43,16 +44,19 @@ const SYNC: NodeCommand = NodeCommand::new(
     )
     .flags(FLAGS.or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI)),
     sync,
-);
+)
+.requirement(Requirement::Lease);
 
 /// REPLCONF option value …
 const REPLCONF: NodeCommand = NodeCommand::new(
     Scope::Process,
     Spec::new("replconf", Group::Server, "3.0.0", "Configures replication.")
         .arity(-1)
-        .flags(FLAGS.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY)),
+        .flags(FLAGS.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY))
+        .traits(Traits::MAY_OMIT_REPLY),
     replconf,
-);
+)
+.requirement(Requirement::None);
 
 fn psync(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     CopyScope::of(cx.session).check(&cx.server.shard)?;

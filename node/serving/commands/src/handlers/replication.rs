@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use quoris_engine::options;
-use quoris_engine::spec::{Categories, Flags, Group, Spec, integer};
+use quoris_engine::spec::{Categories, Flags, Group, Spec, Traits, integer};
 use quoris_engine::{Args, Result, error};
 use quoris_gateway::remote::RemoteCommand;
 use quoris_gateway::session::Session;
@@ -59,7 +59,8 @@ const WAITAOF: NodeCommand = NodeCommand::new(
              they acknowledge.",
         )
         .args(&[integer("numlocal"), integer("numreplicas"), integer("timeout")])
-        .flags(Flags::BLOCKING.or(Flags::NOSCRIPT)),
+        .flags(Flags::BLOCKING.or(Flags::NOSCRIPT))
+        .traits(Traits::ANSWERS_PEERS),
     waitaof,
 );
 

@@ -1,7 +1,9 @@
 //! `SCRIPT KILL`, `FUNCTION KILL` and `FUNCTION STATS`.
 
 use quoris_engine::{Args, CommandError, Result};
-use quoris_gateway::registry::{Merge, NodeReply, Required, ShardMerge};
+use quoris_gateway::registry::{
+    DispatchRules, Merge, NodeReply, Required, Requirement, ShardMerge,
+};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::{Reply, Writer};
 use quoris_shard_api::{Scripts as _, StopScriptError, parse_spans};
@@ -28,6 +30,10 @@ pub(crate) const NODE_SUBCOMMANDS: &[NodeSubcommand] = &[
         function_stats,
     ),
 ];
+
+/// An operator must be able to stop a script without a quorum.
+pub(crate) const RULES: DispatchRules =
+    DispatchRules { requirement: Some(Requirement::None), ..DispatchRules::ORDINARY };
 
 const NOT_BUSY: CommandError = CommandError::fixed("NOTBUSY No scripts in execution right now.");
 

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::persistence::save_scope;
-use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::declare::{NodeCommand, NodeCx, Pipelining, Requirement, Scope};
 use crate::server::Server;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[TIME, SHUTDOWN];
@@ -29,7 +29,8 @@ const TIME: NodeCommand = NodeCommand::infallible(
         .tips(&["nondeterministic_output"])
         .flags(Flags::FAST.or(Flags::LOADING).or(Flags::STALE)),
     time,
-);
+)
+.pipelining(Pipelining::AtDelivery);
 
 /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`
 const SHUTDOWN: NodeCommand = NodeCommand::new(
@@ -54,7 +55,8 @@ const SHUTDOWN: NodeCommand = NodeCommand::new(
                 .or(Flags::ALLOW_BUSY),
         ),
     shutdown,
-);
+)
+.requirement(Requirement::None);
 
 fn time(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
     let now_us = cx.gateway.clock.unix_us();

@@ -9,7 +9,7 @@ use quoris_resp::{Reply, Writer, parse_i64};
 
 use super::help;
 use crate::all_nodes::merge;
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope, reply_ok};
 use crate::subcommands;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[SLOWLOG];
@@ -34,7 +34,8 @@ const GET: NodeCommand = NodeCommand::new(
         .complexity("O(N) where N is the number of entries returned")
         .tips(&[ALL_NODES, NONDETERMINISTIC]),
     get,
-);
+)
+.requirement(Requirement::Lease);
 
 /// SLOWLOG HELP
 const HELP: NodeCommand =
@@ -50,7 +51,8 @@ const LEN: NodeCommand = NodeCommand::infallible(
         .flags(FLAGS)
         .tips(&[ALL_NODES, "response_policy:agg_sum", NONDETERMINISTIC]),
     |cx, _, reply| reply.count(cx.gateway.instruments.slowlog.borrow().len()),
-);
+)
+.requirement(Requirement::None);
 
 /// SLOWLOG RESET
 const RESET: NodeCommand = NodeCommand::new(

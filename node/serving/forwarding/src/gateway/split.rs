@@ -9,26 +9,13 @@
 
 use std::collections::BTreeMap;
 
+pub use quoris_engine::spec::ShardMerge;
 use quoris_engine::{Args, SLOT_COUNT, Slot, SlotSet};
 use quoris_resp::encoded::{bulk, elements, integer};
 use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_topology::{ShardId, Topology};
 
 use super::Target;
-
-/// How the replies of several shards become one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ShardMerge {
-    Sum,
-    Concatenate,
-    FirstNotNull,
-    AllSucceeded,
-    OneSucceeded,
-    /// The conjunction of arrays of 0 and 1.
-    LogicalAnd,
-    /// One shard replies, which the first argument after the command's name selects.
-    Cursor,
-}
 
 pub(super) struct Part {
     pub(super) target: Target,

@@ -2,6 +2,7 @@
 //! carries a hash that proves knowledge of the default user's password.
 
 use quoris_engine::Args;
+use quoris_engine::spec::Traits;
 use subtle::ConstantTimeEq as _;
 
 use super::Acl;
@@ -17,7 +18,7 @@ impl Acl {
         args: &Args<'_>,
         port: u16,
     ) -> bool {
-        if args.len() < 4 || entry.full_name() != "cluster|claim" {
+        if args.len() < 4 || !entry.has_trait(Traits::ACCEPTS_PASSWORD_PROOF) {
             return false;
         }
         let user = self.default_user();

@@ -34,7 +34,7 @@ pub use self::claim::proof_context;
 use self::confirmation::Confirmation;
 use self::lease::Lease;
 pub use self::log::{Context, Log, MERGE_WINDOW_MS, Reason};
-pub(crate) use self::requirement::Requirement;
+pub use self::requirement::Requirement;
 use crate::clients::Clients;
 use crate::observe::Instruments;
 use crate::pubsub::Hub;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use quoris_engine::acl::Denial;
-use quoris_engine::spec::Flags;
+use quoris_engine::spec::{Flags, Traits};
 use quoris_engine::{Args, Run};
 
 use super::checks::Refusal;
@@ -43,8 +43,7 @@ impl Runner<'_> {
         let confirmation = &gateway.acl.confirmation;
         if gateway.cluster.view.is_single_node()
             || !session.is_revocable()
-            // A Redis replica cannot handle a reply to its acknowledgments.
-            || entry.command.spec.name == "replconf"
+            || entry.has_trait(Traits::MAY_OMIT_REPLY)
             || confirmation.covers(session.waits.leaderless_since.get().unwrap_or(now))
         {
             return None;

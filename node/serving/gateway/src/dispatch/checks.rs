@@ -23,7 +23,7 @@
 
 use quoris_engine::scripting::NO_REPLICAS;
 use quoris_engine::spec::Flags;
-use quoris_engine::{Args, CommandError, version};
+use quoris_engine::{Args, CommandError};
 use quoris_shard_api::{Condition, ItemKind, Keys, LockSubject, Transaction};
 use quoris_transactions::locks;
 
@@ -95,7 +95,6 @@ impl Runner<'_> {
                     || entry.keys == Keys::None;
                 if !(IS_DIRECT && is_owned) {
                     self.route_command(entry, &parsed.args(input), is_owned, access)?;
-                    self.check_engine_version(entry)?;
                 }
                 if access.reads
                     && (self.leader_state().has_pending_expiry
@@ -146,16 +145,6 @@ impl Runner<'_> {
             && !gateway.parked.is_paused(/* writes */ true, /* pauses_as_write */ true)
             && self.leader_state().has_lease;
         self.is_unconstrained
-    }
-
-    /// Rejects a command that is newer than the shard's engine version, because older replicas
-    /// could not apply it.
-    #[inline]
-    pub(super) fn check_engine_version(&self, entry: &CommandEntry) -> Checked {
-        if entry.awaits_upgrade(|| self.gateway.service.engine_version()) {
-            return Err(Refusal::Reject(version::UPGRADE_PENDING));
-        }
-        Ok(())
     }
 
     /// Delays a read that could observe an uncommitted write or a pending expiry.

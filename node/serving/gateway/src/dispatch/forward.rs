@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use quoris_engine::scripting::Script;
-use quoris_engine::spec::Group;
+use quoris_engine::spec::{Group, ScriptRole, Traits};
 use quoris_engine::{Args, Run};
 use quoris_forwarding::gateway::{Client, Effect, ForwardedTransaction, Part, UnitKind};
 use quoris_resp::{encode_command, parse_i64};
@@ -48,14 +48,14 @@ impl Runner<'_> {
                 return None;
             }
             Run::Read(_) if !entry.has_handler => UnitKind::Read,
-            Run::Write(_) | Run::Script(_) if !self.gateway.is_cluster_wide(entry) => {
+            Run::Write(..) | Run::Script(_) if !self.gateway.is_cluster_wide(entry) => {
                 UnitKind::Write
             }
             _ if entry.multi_role == MultiRole::Watch && !self.session.is_in_multi() => {
                 UnitKind::Watch
             }
             // A script across shards runs on its gateway, which need not be a leader.
-            _ if self.state.is_running_script && entry.command.spec.name == "kill" => return None,
+            _ if self.state.is_running_script && entry.has_role(ScriptRole::Kills) => return None,
             _ if entry.runs_on_leader() => UnitKind::Node,
             _ => return self.wait_for_own_writes(entry),
         };
@@ -105,16 +105,16 @@ impl Runner<'_> {
         if entry.command.spec.group != Group::Scripting {
             return None;
         }
-        if entry.container == Some("script") && entry.command.spec.name == "flush" {
+        if entry.has_role(ScriptRole::Flushes) {
             self.session.has_script_flush.set(true);
         }
         let scripts = self.gateway.service.evaluated_scripts()?;
         let is_on_one_shard = self.gateway.routing.is_single_shard()
             || self.gateway.cluster.view.topology().colocation().database_slot(db).is_some();
-        match entry.command.spec.name {
+        match entry.command.spec.script_role {
             _ if is_on_one_shard || self.session.has_script_flush.get() => {}
-            "eval" | "eval_ro" => scripts.insert(&args[1]),
-            "evalsha" | "evalsha_ro" => return scripts.find(&args[1]),
+            Some(ScriptRole::RunsSource) => scripts.insert(&args[1]),
+            Some(ScriptRole::RunsDigest) => return scripts.find(&args[1]),
             _ => {}
         }
         None
@@ -140,8 +140,7 @@ impl Runner<'_> {
     /// Parks a node command that reports the state of the local replica, until that has applied the
     /// client's last write or the wait has timed out.
     fn wait_for_own_writes(&self, entry: &CommandEntry) -> Option<StepResult> {
-        let reports_state = entry.container == Some("config") || entry.command.spec.name == "info";
-        if !reports_state || self.has_joined_batch {
+        if !entry.has_trait(Traits::WAITS_FOR_OWN_WRITES) || self.has_joined_batch {
             return None;
         }
         self.wait_until_applied(&self.session.last_write_index)
@@ -275,7 +274,7 @@ impl Runner<'_> {
         // A message in the log would precede every change of the client's own subscriptions.
         let logs_messages = publishes
             && transaction.writes()
-            && !self.has_queued(|_, it| it.command.spec.name.ends_with("subscribe"));
+            && !self.has_queued(|_, it| it.has_trait(Traits::CHANGES_SUBSCRIPTIONS));
         if (transaction.has_scripts || logs_messages)
             && let Some(step) = self.wait_for_own_messages()
         {
@@ -348,21 +347,23 @@ impl Runner<'_> {
         logs_messages: bool,
     ) -> Part {
         let entry = self.gateway.registry.entry(request.command_index);
-        match (self.recheck_permissions(request), entry.command.spec.name) {
-            (Some(error), _) => Part::Error(error),
+        match self.recheck_permissions(request) {
+            Some(error) => Part::Error(error),
             _ if kind != ItemKind::Node => Part::Leader,
-            (_, "publish" | "spublish") if logs_messages => Part::Publish,
+            _ if entry.has_trait(Traits::PUBLISHES) && logs_messages => Part::Publish,
             // The leader encodes all replies in one protocol.
-            (_, "hello") if request.args.len() > 1 => Part::Error(node_error::NOT_IN_EXEC),
+            _ if entry.has_trait(Traits::SETS_PROTOCOL) && request.args.len() > 1 => {
+                Part::Error(node_error::NOT_IN_EXEC)
+            }
             // It would run after the reads, which would then never be invalidated.
-            (_, "tracking" | "caching")
-                if transaction.needs_data()
-                    && matches!(&*request.args.keyword(2), b"on" | b"yes") =>
+            _ if entry.has_trait(Traits::ENABLES_TRACKING)
+                && transaction.needs_data()
+                && matches!(&*request.args.keyword(2), b"on" | b"yes") =>
             {
                 Part::Error(node_error::NOT_IN_EXEC)
             }
             // Only the leader could answer it, and no replica could repeat the reply.
-            (_, name) if entry.observes_data && (transaction.writes() || name == "debug") => {
+            _ if entry.observes_data && (transaction.writes() || entry.runs_on_leader()) => {
                 Part::Error(node_error::NOT_IN_EXEC)
             }
             _ if entry.observes_data => Part::Leader,

@@ -9,7 +9,7 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use quoris_bus::{GatewayHandler, OutputStream};
-use quoris_engine::spec::Flags;
+use quoris_engine::spec::{Flags, Traits};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_proto::gateway as wire;
 use quoris_proto::gateway::request::Body;
@@ -92,8 +92,7 @@ async fn run(gateway: &Gateway, command: wire::Command) -> Result<Vec<u8>> {
     let args = Args::new(&request, &spans);
     let entry = gateway.registry.find(&args).filter(|entry| match entry.scope {
         Scope::AllNodes(_) => true,
-        Scope::Special => matches!(entry.command.spec.name, "info" | "waitaof"),
-        _ => false,
+        _ => entry.has_trait(Traits::ANSWERS_PEERS),
     });
     let entry = entry.ok_or(UNSUPPORTED)?;
     let is_loading = gateway.service.state(Instant::now()).is_loading

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::scripting::ReadOnlyReason;
-use quoris_engine::spec::{Flags, Group};
+use quoris_engine::spec::{Channels, Flags, Group, Traits};
 use quoris_engine::{Args, Command, CommandError, Run, error};
 use quoris_forwarding::gateway::UnitKind;
 use quoris_resp::{Protocol, Writer, encode_command};
@@ -25,7 +25,7 @@ use crate::gateway::Gateway;
 use crate::gateway::chunk::ParsedCommand;
 use crate::hooks::Outcome;
 use crate::observe::ExecutedCommand;
-use crate::observe::command_timer::{CommandTimer, is_dashboard_poll};
+use crate::observe::command_timer::CommandTimer;
 use crate::registry::node_error;
 use crate::registry::{CommandEntry, DirectAccess, MultiRole};
 use crate::routing::first_hash_slot;
@@ -118,7 +118,7 @@ impl<'a> Runner<'a> {
     ) -> StepResult {
         if let Some(command_index) = parsed.command_index
             && let entry = self.gateway.registry.entry(command_index)
-            && let Some(access) = entry.direct_access
+            && let Some(access) = entry.direct_access()
             && (self.is_unconstrained || self.check_constraints())
         {
             let writes = access == DirectAccess::Write;
@@ -154,6 +154,11 @@ impl<'a> Runner<'a> {
         {
             return step;
         }
+        if entry.command.spec.min_engine_version > 0
+            && let Err(error) = self.check_version(entry)
+        {
+            return self.reject(entry, &error, output);
+        }
         if self.session.is_subscriber()
             && let Some(error) = subscribed_mode_error(self.session, entry)
         {
@@ -187,11 +192,23 @@ impl<'a> Runner<'a> {
         }
         let may_write = match entry.command.run {
             Run::Read(_) if !entry.has_handler => false,
-            Run::Write(_) | Run::Script(_) if !self.gateway.is_cluster_wide(entry) => true,
+            Run::Write(..) | Run::Script(_) if !self.gateway.is_cluster_wide(entry) => true,
             _ => return self.run_node_command(parsed, entry, input, output),
         };
         self.run_data_command::<false>(parsed, entry, may_write, input, output)
             .unwrap_or_else(|refusal| self.refuse(entry, refusal, output))
+    }
+
+    /// Rejects a command that is newer than the shard's engine version, before it is queued,
+    /// forwarded or proposed.
+    #[inline(never)]
+    fn check_version(&self, entry: &CommandEntry) -> quoris_engine::Result {
+        entry.command.check_version(self.gateway.service.engine_version())?;
+        // The version never decreases once the node has a committed topology.
+        if self.gateway.cluster.view.is_formed() {
+            entry.activate();
+        }
+        Ok(())
     }
 
     /// Runs a read, or adds a command to the open batch. See [`super::checks`] for `IS_DIRECT`.
@@ -515,7 +532,7 @@ impl<'a> Runner<'a> {
             return self.refuse(entry, refusal, output);
         }
         if self.gateway.parked.is_paused(deletes_keys, entry.pauses_as_write)
-            && !(self.session.is_standalone() && entry.command.spec.name == "unpause")
+            && !(self.session.is_standalone() && entry.has_trait(Traits::ENDS_PAUSE))
         {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }
@@ -588,7 +605,9 @@ impl<'a> Runner<'a> {
     }
 
     fn time_node_command(&mut self, entry: &CommandEntry, args: &Args<'_>) -> Option<Duration> {
-        if self.session.labels.is_dashboard() && is_dashboard_poll(entry, args) {
+        if self.session.labels.is_dashboard()
+            && (entry.has_trait(Traits::DASHBOARD_POLL) || entry.asks_status(args))
+        {
             self.session.activity.poll_count.update(|count| count + 1);
             return Some(self.timer.after_uncounted_command());
         }
@@ -692,8 +711,8 @@ impl<'a> Runner<'a> {
 fn needs_data(gateway: &Gateway, session: &Session, entry: &CommandEntry) -> bool {
     let is_reading = gateway.service.replica_state().is_reading_snapshot;
     // Standalone subscribers receive messages from the log, which is being replayed.
-    let reads_log = session.is_standalone()
-        && matches!(entry.command.spec.name, "subscribe" | "psubscribe" | "ssubscribe");
+    let subscribes = matches!(entry.command.spec.channels, Channels::All | Channels::Patterns);
+    let reads_log = session.is_standalone() && subscribes;
     !entry.has(Flags::LOADING) || is_reading && entry.keys != Keys::None || reads_log
 }
 
@@ -706,19 +725,9 @@ pub(crate) fn is_http(name: &[u8]) -> bool {
 /// distinguish the reply from a message.
 #[cold]
 fn subscribed_mode_error(session: &Session, entry: &CommandEntry) -> Option<CommandError> {
-    const ALLOWED: [&str; 9] = [
-        "ping",
-        "subscribe",
-        "ssubscribe",
-        "unsubscribe",
-        "sunsubscribe",
-        "psubscribe",
-        "punsubscribe",
-        "quit",
-        "reset",
-    ];
     if session.options.protocol.get() == Protocol::Resp3
-        || ALLOWED.contains(&entry.command.spec.name)
+        || entry.has_trait(Traits::CHANGES_SUBSCRIPTIONS)
+        || entry.has_trait(Traits::ALLOW_SUBSCRIBED)
     {
         return None;
     }

@@ -121,7 +121,7 @@ impl Runner<'_> {
         if self.has_joined_batch {
             return Some(StepResult::ParkAndRetry(ConnectionState::Batch));
         }
-        if let Run::Read(_) | Run::Write(_) | Run::Script(_) = entry.command.run
+        if let Run::Read(_) | Run::Write(..) | Run::Script(_) = entry.command.run
             && !self.session.is_in_multi()
         {
             // No entries are applied while the script runs, so do not wait for the lease.

@@ -9,7 +9,7 @@ use quoris_engine::spec::Group;
 use quoris_engine::{Args, CommandError};
 use quoris_forwarding::gateway::{Effect, Failure, Part, Status};
 use quoris_resp::{Writer, split_reply};
-use quoris_shard_api::{Client as _, ItemKind, Request, Transaction, parse_spans};
+use quoris_shard_api::{Client as _, ItemKind, Keys, Request, Transaction, parse_spans};
 use quoris_topology::ShardId;
 use quoris_types::LogIndex;
 use tokio::sync::OwnedSemaphorePermit;
@@ -227,7 +227,7 @@ fn complete_part<'a>(
     let mut writer = Writer::new(output, session.options.protocol.get());
     match part {
         Part::Publish if element.starts_with(b"+") => {
-            let is_sharded = entry.command.spec.name == "spublish";
+            let is_sharded = entry.keys != Keys::None;
             let kind = if is_sharded { Kind::Shard } else { Kind::Channel };
             writer.count(gateway.pubsub.receiver_count(session, kind, &request.args[1]));
         }

@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 use quoris_engine::commands::check_sort_pattern_slots;
-use quoris_engine::spec::Group;
+use quoris_engine::spec::{Group, ScriptRole};
 use quoris_engine::{Args, CommandError, Slot};
 use quoris_forwarding::gateway::{Environment, Forwarder, Route, Split, Target};
 use quoris_proto::forwarding as wire;
@@ -75,7 +75,7 @@ impl Environment for ClientView<'_> {
         let (gateway, topology) = (self.gateway, self.topology());
         let mut extent = Extent::of(gateway, commands, db, &topology);
         // The scripts of a colocated database run on one shard, and must not depend on the others.
-        if extent.last.is_some_and(loads_script)
+        if extent.last.is_some_and(|it| it.has_role(ScriptRole::Loads))
             && let Some(slot) = topology.colocation().database_slot(db)
         {
             if let Some(shard) = topology.shard_of(slot)
@@ -220,10 +220,6 @@ impl Gateway {
     }
 }
 
-fn loads_script(entry: &CommandEntry) -> bool {
-    entry.container == Some("script") && entry.command.spec.name == "load"
-}
-
 /// A ping to a hung leader fails seconds before its stream does.
 fn reaches_all_shards(gateway: &Gateway, forwarder: &Forwarder, topology: &Topology) -> bool {
     let is_alive = |node| gateway.cluster.monitor.health_of(node).liveness == Liveness::Alive;
@@ -328,7 +324,7 @@ impl<'a> Extent<'a> {
             self.add_database(db);
         }
         // `EVAL` caches a script only on the shard that runs it.
-        let looks_up_script = entry.container == Some("script") && spec.name == "exists";
+        let looks_up_script = entry.has_role(ScriptRole::LooksUp);
         if (is_script || looks_up_script || concerns_database)
             && colocation.database_slot(db).is_some()
         {

@@ -16,6 +16,7 @@ use futures::future::LocalBoxFuture;
 use quoris_cluster::{Cluster, GatewayConditions, Route, Verdict};
 use quoris_config::{Config, MaxMemoryPolicy};
 use quoris_engine::scripting::ScriptHooks;
+use quoris_engine::spec::Traits;
 use quoris_engine::{Args, CommandError, ReadParams, Result};
 use quoris_env::Clock;
 use quoris_forwarding::gateway::Forwarder;
@@ -299,7 +300,7 @@ impl Gateway {
         // A transaction can be applied after its client has disconnected and the node has stopped.
         let Some(commands) = self.node_commands.upgrade() else { return Ok(Outcome::Close) };
         let outcome = commands.run(entry.command_index, session, args, reply);
-        if session.standalone().is_some() && entry.changes_client_settings() {
+        if session.standalone().is_some() && entry.has_trait(Traits::CHANGES_CLIENT_SETTINGS) {
             self.on_client_settings_changed(session);
         }
         outcome
@@ -394,8 +395,8 @@ impl Gateway {
     ) -> ReadParams {
         let seed = self.read_seed.get().wrapping_add(1);
         self.read_seed.set(seed);
-        // `TOUCH` overrides `CLIENT NO-TOUCH`.
-        let skips_touch = session.options.no_touch.get() && entry.command.spec.name != "touch";
+        let skips_touch =
+            session.options.no_touch.get() && !entry.has_trait(Traits::ALWAYS_TOUCHES);
         let touches = !skips_touch && self.reads_touch_keys.get();
         ReadParams {
             db,

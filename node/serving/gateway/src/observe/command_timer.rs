@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use quoris_engine::Args;
 use quoris_shard_api::{CommandInfo, ItemKind};
 use tokio::time::Instant;
 
@@ -110,24 +109,5 @@ impl<'a> CommandTimer<'a> {
         self.last_read_at = now;
         self.len = 0;
         is_single.then_some(mean)
-    }
-}
-
-/// Whether the dashboard sends this command to refresh a page. None of them may change the node's
-/// state, because any client can take the dashboard's name.
-pub(crate) fn is_dashboard_poll(entry: &CommandInfo, args: &Args<'_>) -> bool {
-    match (entry.container.unwrap_or_default(), entry.command.spec.name) {
-        ("cluster", "migration") => {
-            args.try_get(2).is_some_and(|it| it.eq_ignore_ascii_case(b"status"))
-        }
-        ("", "hello" | "info")
-        | ("client", "list")
-        | ("commandlog" | "config", "get")
-        | (
-            "cluster",
-            "backups" | "colocation" | "events" | "health" | "info" | "myid" | "samples" | "shards"
-            | "slot-stats",
-        ) => true,
-        _ => false,
     }
 }

@@ -237,7 +237,7 @@ pub(crate) fn format_line(executed: &ExecutedCommand<'_>, source: Source, now_us
         Source::Client => write!(line, "{}]", executed.session.endpoint.peer),
         Source::Script => write!(line, "lua]"),
     };
-    for arg in redacted(&executed.args) {
+    for arg in redacted(executed) {
         line.push(' ');
         quote(arg, &mut line);
     }

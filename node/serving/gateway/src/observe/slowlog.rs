@@ -54,7 +54,7 @@ impl CommandLog {
             id: self.next_id,
             at_us,
             duration_or_size: amount,
-            args: truncate_args(&redacted(&executed.args)),
+            args: truncate_args(&redacted(executed)),
             peer: client.map(|it| it.endpoint.peer.to_string()).unwrap_or_default(),
             client_name: client.map(|it| it.labels.name.borrow().clone()).unwrap_or_default(),
         };

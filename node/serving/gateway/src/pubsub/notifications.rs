@@ -11,15 +11,12 @@ use std::rc::Rc;
 use quoris_config::{Config, KeyspaceEvents};
 use quoris_engine::Args;
 use quoris_engine::effects::EventClass;
+use quoris_engine::spec::Traits;
 use quoris_engine::{KeyState, Run};
 use quoris_shard_api::{CommandInfo, Reads};
 
 use crate::pubsub::Hub;
 use crate::session::{Kind, Session};
-
-/// Commands that inspect a key without reading its value. As in Redis, they cause no `keymiss`
-/// event.
-const NO_KEYMISS_COMMANDS: [&str; 2] = ["object", "memory"];
 
 const CHANNEL_PREFIX_BYTES_MAX: usize = "__keyspace@65535__:".len();
 
@@ -157,8 +154,9 @@ impl Notifications {
         now_ms: u64,
         mut relay: impl FnMut(&[u8], &[u8]),
     ) {
-        let name = definition.container.unwrap_or(definition.command.spec.name);
-        if !matches!(definition.command.run, Run::Read(_)) || NO_KEYMISS_COMMANDS.contains(&name) {
+        if !matches!(definition.command.run, Run::Read(_))
+            || definition.has_trait(Traits::NO_KEYMISS)
+        {
             return;
         }
         // The closure always returns false, so that every key is visited.

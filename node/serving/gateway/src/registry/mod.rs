@@ -9,18 +9,19 @@ use std::ops::Deref;
 use std::rc::Rc;
 
 use quoris_engine::acl::CommandCatalog;
-use quoris_engine::commands::FAMILIES;
-use quoris_engine::spec::Flags;
+use quoris_engine::commands;
+use quoris_engine::spec::{Flags, ScriptRole, Traits};
 use quoris_engine::{Args, Command, CommandTable, Run};
 use quoris_shard_api::CommandInfo;
 
 pub use self::renamed::RenameError;
 pub(crate) use self::renamed::{RenamedCommands, ResolvedName};
 pub use self::scope::{Merge, NodeReply, Required, Scope, ShardMerge};
+pub use crate::acl::Requirement;
 
 /// How a command behaves with respect to `MULTI`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MultiRole {
+pub enum MultiRole {
     /// Queued after `MULTI`.
     Queued,
     /// Affects only the session, so it runs immediately, even after a pipelined write.
@@ -37,23 +38,9 @@ pub(crate) enum MultiRole {
     ConfigSet,
 }
 
-impl MultiRole {
-    fn for_command(command: &Command, container: Option<&str>) -> MultiRole {
-        match (command.spec.name, container) {
-            ("multi" | "discard", None) => MultiRole::SessionOnly,
-            ("exec", None) => MultiRole::Exec,
-            ("watch", None) => MultiRole::Watch,
-            ("quit" | "reset", None) => MultiRole::NotQueued,
-            ("select", None) => MultiRole::Select,
-            ("set", Some("config")) => MultiRole::ConfigSet,
-            _ => MultiRole::Queued,
-        }
-    }
-}
-
 /// When a node command runs if it follows a write of its connection that has not been answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pipelining {
+pub enum Pipelining {
     /// After that write. The commands behind it then need another commit.
     Barrier,
     /// At once, because the dispatch of later commands depends on it. Only its reply waits.
@@ -64,22 +51,26 @@ pub(crate) enum Pipelining {
     AfterCommit,
 }
 
-impl Pipelining {
-    fn for_command(command: &Command, container: Option<&str>) -> Pipelining {
-        match (container, command.spec.name) {
-            (None, "multi" | "discard" | "select" | "unwatch" | "readonly" | "readwrite") => {
-                Pipelining::AtDispatch
-            }
-            (None, "ping" | "echo" | "time" | "asking")
-            | (Some("client"), "setname" | "getname" | "id" | "reply") => Pipelining::AtDelivery,
-            (None, "publish" | "spublish") => Pipelining::AfterCommit,
-            _ => Pipelining::Barrier,
-        }
-    }
+/// How the gateway dispatches a node command.
+#[derive(Clone, Copy, Debug)]
+pub struct DispatchRules {
+    pub multi_role: MultiRole,
+    pub pipelining: Pipelining,
+    /// `None` if it follows from the command's flags, keys and group.
+    pub requirement: Option<Requirement>,
+}
+
+impl DispatchRules {
+    /// The command is queued after `MULTI`, and waits for the preceding writes of its connection.
+    pub const ORDINARY: DispatchRules = DispatchRules {
+        multi_role: MultiRole::Queued,
+        pipelining: Pipelining::Barrier,
+        requirement: None,
+    };
 }
 
 /// The access type of a command that is eligible for the fast path: it is not a script, may be
-/// logged, never blocks, and exists in every engine version.
+/// logged, and never blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DirectAccess {
     Read,
@@ -87,15 +78,15 @@ pub(crate) enum DirectAccess {
 }
 
 impl DirectAccess {
-    fn for_command(info: &CommandInfo) -> Option<DirectAccess> {
-        let is_special = info.read_variant.is_some()
+    fn for_command(info: &CommandInfo, has_handler: bool) -> Option<DirectAccess> {
+        let is_special = has_handler
+            || info.read_variant.is_some()
             || info.is_leader_only_read
             || info.has(Flags::BLOCKING)
-            || info.has(Flags::ADMIN)
-            || info.command.spec.min_engine_version > 0;
+            || info.has(Flags::ADMIN);
         match info.command.run {
             Run::Read(_) if !is_special => Some(DirectAccess::Read),
-            Run::Write(_) if !is_special => Some(DirectAccess::Write),
+            Run::Write(..) if !is_special => Some(DirectAccess::Write),
             _ => None,
         }
     }
@@ -106,11 +97,10 @@ pub struct CommandEntry {
     info: CommandInfo,
     /// `CLIENT PAUSE WRITE` applies to it.
     pub(crate) pauses_as_write: bool,
-    /// The minimum engine version of the shard; 0 for any.
-    min_engine_version: u32,
     pub(crate) multi_role: MultiRole,
     pub(crate) pipelining: Pipelining,
-    pub(crate) direct_access: Option<DirectAccess>,
+    pub(crate) requirement: Option<Requirement>,
+    direct_access: Cell<Option<DirectAccess>>,
     /// The node runs it, through [`NodeCommands`](crate::NodeCommands). An engine write with a
     /// handler uses it only if the write is cluster-wide.
     pub has_handler: bool,
@@ -118,10 +108,20 @@ pub struct CommandEntry {
 }
 
 impl CommandEntry {
-    /// Whether the command is newer than the shard's engine version.
+    /// Returns `None` unless the command may take the fast path, which does not check its version.
     #[inline]
-    pub(crate) fn awaits_upgrade(&self, engine_version: impl FnOnce() -> u32) -> bool {
-        self.min_engine_version > 0 && engine_version() < self.min_engine_version
+    pub(crate) fn direct_access(&self) -> Option<DirectAccess> {
+        self.direct_access.get()
+    }
+
+    /// Lets a command with a minimum engine version take the fast path from now on.
+    pub(crate) fn activate(&self) {
+        self.direct_access.set(DirectAccess::for_command(self, self.has_handler));
+    }
+
+    /// Whether the request is the form of its command that [only reports](Traits::HAS_STATUS_FORM).
+    pub(crate) fn asks_status(&self, args: &Args<'_>) -> bool {
+        self.has_trait(Traits::HAS_STATUS_FORM) && args.is_keyword(2, "status")
     }
 
     /// Whether it is a node command on which the dispatch of later commands does not depend.
@@ -140,15 +140,6 @@ impl CommandEntry {
         self.has_handler
             && self.multi_role != MultiRole::Watch
             && matches!(self.scope, Scope::Keys | Scope::AllShards(_))
-    }
-
-    /// Whether it may change a setting that the leader needs for a standalone client.
-    pub(crate) fn changes_client_settings(&self) -> bool {
-        matches!(
-            (self.container, self.command.spec.name),
-            (None, "hello" | "reset")
-                | (Some("client"), "setname" | "tracking" | "no-touch" | "no-evict")
-        )
     }
 }
 
@@ -174,27 +165,31 @@ pub struct Registry {
 
 impl Registry {
     /// Builds the table from the engine's commands and `node_commands`. Each of those is paired with
-    /// whether it is a container that also runs without a subcommand. `handler_scope` is called
+    /// whether it is a container that also runs without a subcommand. `node_handler` is called
     /// once for each entry, in order, and returns `None` if only the engine runs it.
     pub fn new(
         node_commands: impl Iterator<Item = (&'static Command, bool)>,
-        mut handler_scope: impl FnMut(&CommandInfo) -> Option<Scope>,
+        mut node_handler: impl FnMut(&CommandInfo) -> Option<(Scope, DispatchRules)>,
     ) -> Self {
-        let engine = FAMILIES.iter().copied().flatten().map(|command| (command, false));
+        let engine = commands::all().map(|command| (command, false));
         let commands: Vec<_> = engine.chain(node_commands).collect();
         let mut entries = Vec::new();
-        let mut push = |command, container| {
+        let mut push = |command: &'static Command, container| {
             let info = CommandInfo::new(entries.len() as u16, command, container);
-            let scope = handler_scope(&info);
-            let has_handler = scope.is_some();
+            let declared = node_handler(&info);
+            let has_handler = declared.is_some();
+            let (scope, DispatchRules { multi_role, pipelining, requirement }) = declared
+                .unwrap_or((Scope::of_data_command(&command.spec), DispatchRules::ORDINARY));
+            let direct_access = DirectAccess::for_command(&info, has_handler)
+                .filter(|_| command.spec.min_engine_version == 0);
             entries.push(CommandEntry {
                 pauses_as_write: is_paused_as_write(&info),
-                min_engine_version: command.spec.min_engine_version,
-                multi_role: MultiRole::for_command(command, container),
-                pipelining: Pipelining::for_command(command, container),
-                direct_access: DirectAccess::for_command(&info).filter(|_| !has_handler),
+                multi_role,
+                pipelining,
+                requirement,
+                direct_access: Cell::new(direct_access),
                 has_handler,
-                scope: scope.unwrap_or_else(|| Scope::of_data_command(&info)),
+                scope,
                 info,
             });
         };
@@ -309,23 +304,25 @@ fn pack_name(name: &[u8]) -> u64 {
 
 fn unknown_command_error(args: &Args<'_>) -> quoris_engine::CommandError {
     let empty = CommandTable::from_commands([]);
-    empty.resolve_checked(args).err().expect("an empty table knows no command")
+    empty.resolve_checked(args).expect_err("an empty table knows no command")
 }
 
 /// Whether `CLIENT PAUSE WRITE` applies, following Redis: `SCRIPT` subcommands are local there,
 /// while `PUBLISH` and the cardinality cached by `PFCOUNT` are replicated.
 fn is_paused_as_write(info: &CommandInfo) -> bool {
-    let CommandInfo { command, container, .. } = *info;
-    match command.run {
-        Run::Write(_) | Run::Script(_) => container != Some("script"),
-        Run::Node => matches!(command.spec.name, "publish" | "spublish") || info.deletes_keys(),
-        _ => command.spec.name == "pfcount",
+    match info.command.run {
+        Run::Write(..) | Run::Script(_) => {
+            !(info.has_role(ScriptRole::Loads) || info.has_role(ScriptRole::Flushes))
+        }
+        Run::Node => info.has_trait(Traits::PUBLISHES) || info.deletes_keys(),
+        _ => info.has_trait(Traits::PAUSES_AS_WRITE),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use quoris_engine::spec::{Group, Spec, key};
+    use quoris_engine::{Propagation, VERSION};
 
     use super::*;
 
@@ -342,16 +339,17 @@ mod tests {
     }
 
     #[test]
-    fn new_command_awaits_the_upgrade_and_avoids_the_unchecked_fast_path() {
+    fn new_command_takes_the_fast_path_only_after_the_upgrade() {
         static NEW: Command = Command {
             spec: Spec::new("new", Group::Generic, "0.1.0", "Does nothing.")
                 .args(&[key("key")])
-                .min_engine_version(2),
-            run: Run::Write(|_, _, _| Ok(())),
+                .min_engine_version(VERSION + 1),
+            run: Run::Write(Propagation::Skip, |_, _, _| Ok(())),
         };
         let registry = Registry::new([(&NEW, false)].into_iter(), |_| None);
         let entry = registry.entry(registry.index_of(b"new").unwrap());
-        assert!(entry.awaits_upgrade(|| 1) && !entry.awaits_upgrade(|| 2));
-        assert_eq!(entry.direct_access, None);
+        assert_eq!(entry.direct_access(), None);
+        entry.activate();
+        assert_eq!(entry.direct_access(), Some(DirectAccess::Write));
     }
 }

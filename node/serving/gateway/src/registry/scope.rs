@@ -5,10 +5,9 @@
 //! cluster port, every command concerns the node that receives it.
 
 use quoris_engine::Args;
-use quoris_engine::spec::Flags;
-pub use quoris_forwarding::gateway::ShardMerge;
+pub use quoris_engine::spec::ShardMerge;
+use quoris_engine::spec::{DataScope, Spec};
 use quoris_resp::Reply;
-use quoris_shard_api::{CommandInfo, Keys};
 use quoris_topology::ShardId;
 
 /// Where a command of a standalone client runs.
@@ -67,30 +66,17 @@ pub struct NodeReply {
 
 impl Scope {
     /// Returns the scope of a command that the engine declares.
-    ///
-    /// # Panics
-    /// If the command has no keys and is not listed here.
-    pub fn of_data_command(info: &CommandInfo) -> Scope {
-        match (info.container.unwrap_or_default(), info.command.spec.name) {
-            _ if info.keys != Keys::None => Scope::Keys,
-            ("", "swapdb") => Scope::Keys,
-            ("", "dbsize") => Scope::AllSlots(ShardMerge::Sum),
-            ("", "keys") => Scope::AllSlots(ShardMerge::Concatenate),
-            ("", "randomkey") => Scope::AllSlots(ShardMerge::FirstNotNull),
-            ("", "flushdb" | "flushall") => Scope::AllSlots(ShardMerge::AllSucceeded),
-            ("" | "bless", "scan") => Scope::AllSlots(ShardMerge::Cursor),
-            ("script", "exists") => Scope::AllShards(ShardMerge::LogicalAnd),
-            ("script", "load" | "flush") => Scope::AllShards(ShardMerge::AllSucceeded),
-            ("script", "kill" | "show") | ("function", "kill") => {
-                Scope::AllShards(ShardMerge::OneSucceeded)
-            }
-            ("function", "delete" | "flush" | "load" | "restore") => Scope::ClusterSetting,
-            ("function", "dump" | "list" | "stats")
-            | ("script", "debug")
-            | ("", "pfselftest")
-            | (_, "help") => Scope::AnyShard,
-            _ if info.has(Flags::INTERNAL) => Scope::Refused,
-            _ => panic!("{} has no keys and declares no scope", info.full_name()),
+    pub fn of_data_command(spec: &Spec) -> Scope {
+        match spec.scope {
+            None if spec.key_specs[0].is_some() => Scope::Keys,
+            Some(DataScope::TwoDatabases) => Scope::Keys,
+            Some(DataScope::Database(merge)) => Scope::AllSlots(merge),
+            Some(DataScope::AllDatabases) => Scope::AllSlots(ShardMerge::AllSucceeded),
+            Some(DataScope::AllShards(merge)) => Scope::AllShards(merge),
+            Some(DataScope::AnyShard) => Scope::AnyShard,
+            Some(DataScope::Libraries) => Scope::ClusterSetting,
+            // The node has no handler for it, or it is internal.
+            Some(DataScope::Node) | None => Scope::Refused,
         }
     }
 }

@@ -354,7 +354,7 @@ mod tests {
         static NODE: [Command; 2] =
             [command("config", Run::Container(&GET)), command("select", Run::Node)];
         Registry::new(NODE.iter().map(|command| (command, false)), |_| {
-            Some(crate::registry::Scope::Connection)
+            Some((crate::registry::Scope::Connection, crate::registry::DispatchRules::ORDINARY))
         })
     }
 

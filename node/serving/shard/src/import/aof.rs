@@ -89,7 +89,12 @@ impl CommandSplitter {
     /// Consumes the next bytes and returns the commands that they complete as an entry payload.
     /// Commands that `engine` does not know are rejected, because they would stop every replica
     /// that applies the entry.
-    pub(super) fn feed(&mut self, bytes: &[u8], engine: &Engine) -> Result<Vec<u8>, DataError> {
+    pub(super) fn feed(
+        &mut self,
+        bytes: &[u8],
+        engine: &Engine,
+        engine_version: u32,
+    ) -> Result<Vec<u8>, DataError> {
         self.buffered.extend_from_slice(bytes);
         let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
         let mut payload = Vec::new();
@@ -138,12 +143,19 @@ impl CommandSplitter {
                             self.db_max = self.db_max.max(db);
                             payload.extend_from_slice(&rest[..consumed]);
                         }
-                        _ => translate(&name, &args, &rest[..consumed], engine, &mut payload)
-                            .ok_or_else(|| {
-                                let name = String::from_utf8_lossy(&args[0]);
-                                invalid(&format!("an unknown command, \"{name:.64}\""))
-                            })?
-                            .map_err(|error| invalid(error.as_str()))?,
+                        _ => translate(
+                            &name,
+                            &args,
+                            &rest[..consumed],
+                            engine,
+                            engine_version,
+                            &mut payload,
+                        )
+                        .ok_or_else(|| {
+                            let name = String::from_utf8_lossy(&args[0]);
+                            invalid(&format!("an unknown command, \"{name:.64}\""))
+                        })?
+                        .map_err(|error| invalid(error.as_str()))?,
                     }
                     consumed
                 }
@@ -162,13 +174,14 @@ impl CommandSplitter {
 }
 
 /// Appends the engine's commands that have the effect of a propagated command, whose name is given
-/// in lower case. Returns `None` if the command is unknown, and an error if it needs the interpreter
-/// and that fails.
+/// in lower case. Returns `None` if the command is unknown, and an error if it is newer than
+/// `engine_version`, or needs the interpreter and that fails.
 fn translate(
     name: &[u8],
     args: &Args<'_>,
     request: &[u8],
     engine: &Engine,
+    engine_version: u32,
     payload: &mut Vec<u8>,
 ) -> Option<quoris_engine::Result> {
     let is_subcommand =
@@ -206,8 +219,11 @@ fn translate(
             let command = engine.resolve(args).filter(|command| {
                 command.spec.accepts(args.len()) && !command.spec.flags.has(Flags::INTERNAL)
             })?;
+            if let Err(error) = command.check_version(engine_version) {
+                return Some(Err(error));
+            }
             match command.run {
-                Run::Write(_) => payload.extend_from_slice(request),
+                Run::Write(..) => payload.extend_from_slice(request),
                 Run::Script(_) => return Some(engine.encode_replayed(command, args, payload)),
                 Run::Read(_) => {}
                 _ => return None,
@@ -233,6 +249,8 @@ fn number_at(args: &Args<'_>, index: usize) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
+    use quoris_engine::VERSION;
+
     use super::*;
 
     fn engine() -> Engine {
@@ -291,7 +309,7 @@ mod tests {
             let mut splitter = CommandSplitter::default();
             let mut payloads = Vec::new();
             for chunk in file.chunks(size) {
-                let payload = splitter.feed(chunk, &engine()).unwrap();
+                let payload = splitter.feed(chunk, &engine(), VERSION).unwrap();
                 let text = String::from_utf8(payload).unwrap();
                 assert_eq!(text.matches("MULTI").count(), text.matches("EXEC").count());
                 payloads.push(text);
@@ -309,15 +327,15 @@ mod tests {
     fn invalid_command_is_rejected_with_its_offset() {
         let mut splitter = CommandSplitter::default();
         let good = command(&["SET", "a", "1"]);
-        splitter.feed(&good, &engine()).unwrap();
+        splitter.feed(&good, &engine(), VERSION).unwrap();
         assert_eq!(
-            splitter.feed(b"hello", &engine()).unwrap_err().to_string(),
+            splitter.feed(b"hello", &engine(), VERSION).unwrap_err().to_string(),
             format!("byte {}: expected a command", good.len())
         );
         let bad = command(&["SELECT", "x"]);
         assert!(
             CommandSplitter::default()
-                .feed(&bad, &engine())
+                .feed(&bad, &engine(), VERSION)
                 .unwrap_err()
                 .to_string()
                 .contains("database")
@@ -328,8 +346,10 @@ mod tests {
             &["quoris.verify"],
             &["JSON.SET", "a"],
         ] {
-            let error =
-                CommandSplitter::default().feed(&command(args), &engine()).unwrap_err().to_string();
+            let error = CommandSplitter::default()
+                .feed(&command(args), &engine(), VERSION)
+                .unwrap_err()
+                .to_string();
             assert_eq!(error, format!("byte 0: an unknown command, {:?}", args[0]));
         }
     }

@@ -295,8 +295,9 @@ impl FileLoader<'_> {
         // Read at least as much as is pending, so that reparsing an incomplete command takes linear
         // time.
         while let Some(chunk) = source.read(CHUNK_BYTES.max(splitter.buffered.len()))? {
-            let payload =
-                splitter.feed(&chunk, engine).map_err(|reason| import_error(path, reason))?;
+            let payload = splitter
+                .feed(&chunk, engine, quoris_engine::VERSION)
+                .map_err(|reason| import_error(path, reason))?;
             let mut entry_cx = engine.begin_entry(self.current_stamp(), Interests::default());
             entry_cx.run_payload(&payload).expect("the splitter passes only known commands");
             if let Some(error) = entry_cx.finish().replay_error {

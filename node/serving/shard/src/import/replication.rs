@@ -14,6 +14,7 @@ use crate::accountant::Accountant;
 use crate::clients::ClientsLink;
 use crate::engine_cell::EngineCell;
 use crate::proposals::{InternalProposals, ProposalOutcome};
+use crate::sequencer::Sequencer;
 use crate::settings::{clear_requests, set_incomplete};
 use crate::shard::Shard;
 
@@ -28,6 +29,7 @@ pub struct ReplicationImporter {
     clients: Rc<ClientsLink>,
     accountant: Rc<Accountant>,
     proposals: Rc<InternalProposals>,
+    sequencer: Rc<Sequencer>,
     /// `Some` until the RDB file has ended.
     rdb_converter: Option<RdbToCommands>,
     splitter: CommandSplitter,
@@ -42,6 +44,7 @@ impl ReplicationImporter {
             clients: Rc::clone(&shard.clients),
             accountant: Rc::clone(&shard.accountant),
             proposals: Rc::clone(&shard.proposals),
+            sequencer: Rc::clone(&shard.sequencer),
             rdb_converter: Some(RdbToCommands::default()),
             splitter: CommandSplitter::default(),
         }
@@ -107,7 +110,9 @@ impl ReplicationImporter {
         // Function libraries are loaded in the interpreter, which a paused script holds.
         poll_fn(|cx| self.clients.get().poll_ready(cx)).await;
         let start_offset = self.applied_offset();
-        let payload = self.splitter.feed(requests, &*self.engine.borrow_committed().await)?;
+        let version = self.sequencer.engine_version();
+        let payload =
+            self.splitter.feed(requests, &*self.engine.borrow_committed().await, version)?;
         if self.splitter.db_max >= self.engine.metadata().settings().databases {
             return Err(DataError::NoDatabase(self.splitter.db_max));
         }

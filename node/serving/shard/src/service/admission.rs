@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quoris_engine::growth::{BUDGET_MIN, Estimate, MemoryGrowth};
-use quoris_engine::spec::{Flags, Group};
+use quoris_engine::spec::{Flags, Group, Traits};
 use quoris_engine::{Args, Command};
 use quoris_resp::encode_command;
 use quoris_shard_api::{Admission, CommandInfo, Frontend, ItemKind, Request, Transaction};
@@ -100,7 +100,7 @@ impl<F: Frontend> Service<F> {
                 .command
                 .find_key(args, |index, access| access.writes() && is_oversized(index))
                 .is_some()
-        } else if spec.name == "xadd" {
+        } else if spec.traits.has(Traits::APPENDS_ENTRY) {
             // All fields and values form one element.
             args.from(1).map(<[u8]>::len).sum::<usize>() > bytes_max
         } else if spec.group == Group::Hash {
@@ -204,7 +204,8 @@ impl<F: Frontend> Service<F> {
         let writes = || transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write);
         let copies = |command_index| {
             let spec = &self.command(command_index).command.spec;
-            matches!(spec.growth, MemoryGrowth::CopiesSource) || spec.name.ends_with("unionstore")
+            matches!(spec.growth, MemoryGrowth::CopiesSource)
+                || spec.traits.has(Traits::STORES_UNION)
         };
         if !writes().any(|(_, request)| copies(request.command_index)) {
             return 0;

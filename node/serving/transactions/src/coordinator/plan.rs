@@ -348,10 +348,12 @@ impl Plan {
                     let index = if from_left { position as i64 } else { -1 - position as i64 };
                     self.ask(key, &[b"LINDEX", name, index.to_string().as_bytes()]);
                 }
-                Inspection::Pop if call.command.spec.group == Group::SortedSet => {
+                Inspection::Pop { .. } if call.command.spec.group == Group::SortedSet => {
                     self.ask(key, &[b"ZCARD", name]);
                 }
-                Inspection::Pop | Inspection::MoveElement { .. } => self.ask(key, &[b"LLEN", name]),
+                Inspection::Pop { .. } | Inspection::MoveElement { .. } => {
+                    self.ask(key, &[b"LLEN", name])
+                }
                 Inspection::MoveMember => {
                     self.ask(key, &[b"SCARD", name]);
                     self.ask(key, &[b"SISMEMBER", name, args.get(3)]);
@@ -377,7 +379,7 @@ impl Plan {
         let found: Vec<_> = asked.map(|key| self.inspected(key)).collect();
         let places: Vec<_> = keys.iter().map(|key| Place::Part(self.shard_of(key))).collect();
         let (only_key, merge) = match inspection {
-            Inspection::Pop => {
+            Inspection::Pop { .. } => {
                 let name = |at: usize| (keys[at].db, args.get(keys[at].index).to_vec());
                 let taken = |at| self.taken.get(&name(at)).copied().unwrap_or(0);
                 let ready = (0..keys.len()).find(|at| integer(&found[*at]) > Some(taken(*at)));

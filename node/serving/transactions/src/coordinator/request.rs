@@ -6,9 +6,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quoris_engine::commands::{FAMILIES, blocking, streams};
+use quoris_engine::commands::{self, blocking, streams};
 use quoris_engine::growth::MemoryGrowth;
-use quoris_engine::spec::{Group, KeyAccess};
+use quoris_engine::spec::{Group, KeyAccess, Traits};
 use quoris_engine::{Args, Command, CommandError, CommandTable};
 use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, parse_i64};
 use quoris_topology::{ShardId, Topology};
@@ -18,7 +18,8 @@ use super::method::{self, Inspection, Method};
 use crate::ClientId;
 use crate::locks::{LockId, LockSet, Mode, Target, lock_id};
 
-static COMMANDS: LazyLock<CommandTable> = LazyLock::new(|| CommandTable::new(FAMILIES));
+static COMMANDS: LazyLock<CommandTable> =
+    LazyLock::new(|| CommandTable::from_commands(commands::all()));
 
 /// The state of the client that matters to its request.
 #[derive(Clone, Debug, Default)]
@@ -217,27 +218,28 @@ impl Request {
         let (spec, first_key) = (&command.spec, self.keys.len());
         let (mode, database_count) =
             (Mode::exclusive_if(command.is_write()), self.options.database_count);
-        // `XREADGROUP` declares that it only reads its keys.
-        let reads_group = spec.name == "xreadgroup";
+        let changes_read_keys = spec.traits.has(Traits::CHANGES_READ_KEYS);
         let mut add = |db, index, may_change| {
             let key = Key::new(db, args, index, topology);
             key.map(|key| self.keys.push(Key { mode, may_change, ..key }))
         };
         let unassigned = command.find_key(args, |index, access| {
-            add(db, index, access.writes() || reads_group).is_err()
+            add(db, index, access.writes() || changes_read_keys).is_err()
         });
         unassigned.map_or(Ok(()), |_| Err(Refusal::Unassigned))?;
-        if let Some(db) = command.target_database(args).filter(|db| *db < database_count) {
-            add(db, if spec.name == "copy" { 2 } else { 1 }, true)?;
+        if let Some(db) = command.target_database(args).filter(|db| *db < database_count)
+            && let Some(&index) = command.key_indexes(args).last()
+        {
+            add(db, index, true)?;
         }
         // No shard reports when a pending entry has been idle for long enough.
         let claims =
             || streams::parse_stream_read(args).is_some_and(|it| it.claim_idle_ms.is_some());
-        if reads_group && self.options.blocks_since.is_some() && claims() {
+        if changes_read_keys && self.options.blocks_since.is_some() && claims() {
             return Err(Refusal::Unsupported);
         }
         let method = match &self.keys[first_key..] {
-            [] if spec.name == "quoris.publish" => Method::Publish,
+            [] if spec.traits.has(Traits::PUBLISHES) => Method::Publish,
             [] if spec.key_specs[0].is_none_or(|it| it.access == KeyAccess::NOT_KEY) => {
                 return Err(Refusal::Unsupported);
             }
@@ -245,9 +247,9 @@ impl Request {
             keys if keys.is_empty() || spec.group == Group::Scripting => Method::Copy,
             [_] => Method::Whole,
             keys => match method::declared(command, args, keys.len()) {
-                Some(split @ Method::Split(_)) => split,
+                split @ Method::Split(_) => split,
                 _ if keys.iter().all(|key| key.shard == keys[0].shard) => Method::Whole,
-                method => method.unwrap_or(Method::Copy),
+                method => method,
             },
         };
         let (spans, keys) =
@@ -395,9 +397,7 @@ impl Request {
             _ if is_alone => Class::Alone,
             _ if is_mergeable && self.writes() => Class::Write,
             _ if is_mergeable => Class::Read,
-            [Call { method: Method::Inspect(Inspection::Pop), command, .. }]
-                if !command.spec.name.ends_with("mpop") =>
-            {
+            [Call { method: Method::Inspect(Inspection::Pop { has_count: false }), .. }] => {
                 Class::Pop
             }
             [Call { method: Method::Inspect(Inspection::MoveElement { .. }), db, bytes, .. }] => {

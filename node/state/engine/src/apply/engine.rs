@@ -29,7 +29,7 @@ use crate::command::scripting::{
 };
 use crate::command::spec::Group;
 use crate::command::{Args, Command, CommandTable, PreparedKey, Run, find_subcommand};
-use crate::commands::FAMILIES;
+use crate::commands;
 use crate::error::{CommandError, DB_OUT_OF_RANGE, REPLY_TOO_LARGE, Result, WRONG_TYPE};
 use crate::keyspace::{DefragCursor, Entry, Garbage, KeyHasher, Keyspace, Placement, ValueRef};
 use crate::rng::Rng;
@@ -98,7 +98,7 @@ impl Engine {
             recorded_bytes: 0,
             has_irreversible_writes: false,
             scripting: Scripting::default(),
-            table: CommandTable::new(FAMILIES),
+            table: CommandTable::from_commands(commands::all()),
             lookups: LookupStats::default(),
             snapshot_writer: None,
             step_bytes_max: usize::MAX,
@@ -163,6 +163,12 @@ impl Engine {
     /// Returns the table of commands that the engine implements.
     pub fn table(&self) -> &CommandTable {
         &self.table
+    }
+
+    /// Adds a command, for tests of properties that no existing command has.
+    #[doc(hidden)]
+    pub fn add_command(&mut self, command: &'static Command) {
+        self.table = CommandTable::from_commands(self.table.iter().chain([command]));
     }
 
     pub fn keyspace(&self) -> &Keyspace {
@@ -259,14 +265,16 @@ impl Engine {
     /// Returns whether the script or function named by the request declares `no-writes`, so that it
     /// can run as the read-only variant of the command (such as `EVAL_RO`).
     pub fn is_read_only_script(&self, command: &Command, args: &Args<'_>) -> bool {
-        self.scripting.declares_no_writes(command.spec.name, &args[1])
+        let role = command.spec.script_role.filter(|_| command.is_write());
+        role.is_some_and(|role| self.scripting.declares_no_writes(role, &args[1]))
     }
 
     /// Returns whether `maxmemory` prevents the script or function named by the request from
     /// starting.
     pub fn is_denyoom_script(&self, command: &Command, args: &Args<'_>) -> bool {
-        let flags = || self.scripting.flags_of(command.spec.name, &args[1]);
-        args.len() > 1 && flags().is_some_and(ScriptFlags::is_denyoom)
+        let role = command.spec.script_role.filter(|_| command.is_write());
+        let flags = role.and_then(|role| self.scripting.flags_of(role, args.try_get(1)?));
+        flags.is_some_and(ScriptFlags::is_denyoom)
     }
 
     /// Prepares for scripts that run outside a log entry. The keys they read are recorded if

@@ -12,6 +12,7 @@ use quoris_resp::{Writer, encode_command};
 
 use crate::apply::engine::Engine;
 use crate::command::functions::{Change, ChangeReply, Functions, ManifestBuilder};
+use crate::command::spec::{DataScope, ScriptRole};
 use crate::command::{Args, Command};
 use crate::commands::functions::APPLY_CHANGE;
 use crate::commands::scripts::effects::CACHE;
@@ -113,14 +114,14 @@ impl Engine {
     /// # Errors
     /// Fails if the command runs a script, or as [`Engine::function_manifest`].
     pub fn encode_replayed(&self, command: &Command, args: &Args<'_>, out: &mut Vec<u8>) -> Result {
-        if args.is_keyword(0, "function") {
+        if command.spec.scope == Some(DataScope::Libraries) {
             let manifest = self.manifest_of([Change::parse(args)?].into_iter())?;
             let head = [APPLY_CHANGE.spec.name.as_bytes(), &manifest];
             encode_command(
                 out,
                 [&head[..], &args.from(1).collect::<Vec<_>>()].concat().into_iter(),
             );
-        } else if command.spec.name == "load" {
+        } else if command.spec.script_role == Some(ScriptRole::Loads) {
             encode_command(out, [CACHE.spec.name.as_bytes(), b"LOAD", &args[2]].into_iter());
         } else {
             return Err(VERBATIM_SCRIPT);

@@ -257,7 +257,7 @@ impl<'p> PayloadReader<'p> {
                     Some(change.map_or_else(|| invalid(start, &args[0]), Marker::Session));
             } else {
                 let command = match engine.resolve(&args) {
-                    Some(command @ Command { run: Run::Write(_), .. }) => command,
+                    Some(command @ Command { run: Run::Write(..), .. }) => command,
                     Some(command @ Command { run: Run::Read(_), .. }) if self.request.is_some() => {
                         command
                     }

@@ -122,6 +122,10 @@ impl Backend for WriteBackend<'_, '_> {
         self.cx.entry.script_rng.next_u64()
     }
 
+    fn engine_version(&self) -> u32 {
+        self.cx.engine.borrow().last_stamp.engine_version
+    }
+
     fn write_rejection(&self) -> Option<CommandError> {
         self.flags.has(ScriptFlags::NO_WRITES).then_some(NO_WRITES)
     }

@@ -42,9 +42,8 @@ use crate::apply::sessions::{
 use crate::command::context::ScriptCx;
 use crate::command::effects::{Effects, Interests};
 use crate::command::scripting::{Caller, MEMORY_LIMIT_MAX, ScriptCache};
-use crate::command::spec::Group;
+use crate::command::spec::{Group, ScriptRole, Traits};
 use crate::command::{Args, Command, PreparedKey, Run};
-use crate::commands::scripts::effects::{CACHE, PUBLISH};
 use crate::error::{DB_OUT_OF_RANGE, Result};
 use crate::rng::Rng;
 use crate::settings::Settings;
@@ -375,12 +374,12 @@ impl SpeculativeEntry {
         engine.recorded_bytes = self.payload.capacity();
         self.write_count += 1;
         let first_key = self.mark_written(engine, command, &args);
-        match (&mut self.request.savepoint, command.spec.name) {
+        match (&mut self.request.savepoint, command.spec.script_role) {
             (None, _) => {}
             _ if first_key.is_some() => engine.keyspace.record_undo(db),
-            (_, name) if name == PUBLISH.spec.name => {}
+            _ if command.spec.traits.has(Traits::PUBLISHES) => {}
             // Outside of a transaction, nothing that could be stopped follows.
-            (Some(savepoint), name) if name == CACHE.spec.name && self.atomic_depth > 1 => {
+            (Some(savepoint), Some(ScriptRole::Caches)) if self.atomic_depth > 1 => {
                 savepoint.scripts.get_or_insert_with(|| engine.scripting.cache.clone());
             }
             _ => self.discard_savepoint(engine),

@@ -26,7 +26,10 @@ use quoris_resp::{Span, Writer};
 use quoris_types::{Slot, SlotSet};
 
 use crate::command::context::{ReadCx, ScriptCx, WriteCx};
-use crate::command::spec::{BeginSearch, Categories, FindKeys, Flags, Group, KeyAccess, Spec};
+pub use crate::command::propagation::Propagation;
+use crate::command::spec::{
+    BeginSearch, Categories, FindKeys, Flags, Group, KeyAccess, Spec, Traits,
+};
 use crate::error::{CommandError, Result, SLOT_MIGRATING};
 use crate::keyspace::Keyspace;
 pub use crate::keyspace::PreparedKey;
@@ -39,12 +42,14 @@ pub type WriteHandler = fn(&mut WriteCx<'_>, Args<'_>, &mut Writer<'_>) -> Resul
 pub type ScriptHandler = fn(&mut ScriptCx<'_>, Args<'_>, &mut Writer<'_>) -> Result;
 
 /// How a command runs.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
+// Without a tag of its own, matching on it would cost instructions on the request path.
+#[repr(u8)]
 pub enum Run {
     /// Reads the applied state without a log entry.
     Read(ReadHandler),
     /// Is replicated through the log and runs on every replica.
-    Write(WriteHandler),
+    Write(Propagation, WriteHandler),
     /// Runs on the leader before its entry is proposed. The log gets the writes that it calls.
     Script(ScriptHandler),
     /// Dispatches to one of these subcommands.
@@ -54,7 +59,7 @@ pub enum Run {
 }
 
 /// A command or subcommand.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub struct Command {
     pub spec: Spec,
     pub run: Run,
@@ -74,7 +79,7 @@ impl Command {
     /// Returns whether the command may change the replicated state.
     #[inline]
     pub const fn is_write(&self) -> bool {
-        matches!(self.run, Run::Write(_) | Run::Script(_))
+        matches!(self.run, Run::Write(..) | Run::Script(_))
     }
 
     /// Returns the index of the first key argument for which `predicate(index, access)` holds.
@@ -138,12 +143,8 @@ impl Command {
     /// Narrows the `declared` access to a key, which covers every form of the command, to the
     /// access that these arguments need. For example, `SET` without `GET` does not read the key.
     pub fn effective_access(&self, declared: KeyAccess, args: &Args<'_>) -> KeyAccess {
-        let has_option = |name| args.find_keyword(2, name).is_some();
-        match self.spec.name {
-            "set" if args.find_keyword(3, "get").is_none() => KeyAccess::OVERWRITE,
-            "bitfield" if !has_option("set") && !has_option("incrby") => KeyAccess::READ,
-            _ => declared.or_default(self.is_write()),
-        }
+        let narrowed = self.spec.narrow_access.and_then(|narrow| narrow(args));
+        narrowed.unwrap_or(declared.or_default(self.is_write()))
     }
 
     /// Returns the ACL categories implied by the group and flags, plus those declared explicitly.
@@ -163,9 +164,8 @@ impl Command {
         categories = match self.run {
             // A script may read or write, so EVAL is in neither category.
             _ if matches!(self.spec.group, Group::Scripting) => categories,
-            // These access no data.
-            _ if matches!(self.spec.name.as_bytes(), b"help" | b"pfselftest") => categories,
-            Run::Write(_) => categories.or(Categories::WRITE),
+            _ if self.spec.traits.has(Traits::NO_DATA) => categories,
+            Run::Write(..) => categories.or(Categories::WRITE),
             Run::Read(_) => categories.or(Categories::READ),
             _ => categories,
         };
@@ -302,10 +302,6 @@ pub struct CommandTable {
 }
 
 impl CommandTable {
-    pub fn new(families: &[&'static [Command]]) -> Self {
-        Self::from_commands(families.iter().copied().flatten())
-    }
-
     /// Creates a table that assigns IDs in iteration order.
     pub fn from_commands(commands: impl IntoIterator<Item = &'static Command>) -> Self {
         let commands: Vec<&'static Command> = commands.into_iter().collect();

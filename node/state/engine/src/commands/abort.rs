@@ -5,7 +5,7 @@ use quoris_resp::Writer;
 
 use crate::command::context::WriteCx;
 use crate::command::spec::{Flags, Group, Spec};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 
 pub(super) const COMMANDS: &[Command] = &[ABORT];
@@ -14,7 +14,7 @@ pub(super) const COMMANDS: &[Command] = &[ABORT];
 const ABORT: Command = Command {
     spec: Spec::new("quoris.abort", Group::Server, "0.1.0", "Crashes the replica that applies it.")
         .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(abort),
+    run: Run::Write(Propagation::Skip, abort),
 };
 
 fn abort(_: &mut WriteCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result {

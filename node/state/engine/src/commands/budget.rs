@@ -8,9 +8,9 @@ use quoris_resp::Writer;
 
 use crate::command::context::WriteCx;
 use crate::command::growth::BUDGET_MIN;
-use crate::command::options;
 use crate::command::spec::{Flags, Group, Spec, integer};
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::error::Result;
 
 pub(super) const COMMANDS: &[Command] = &[BUDGET];
@@ -33,7 +33,7 @@ const BUDGET: Command = Command {
         integer("process-total").optional(),
     ])
     .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(budget),
+    run: Run::Write(Propagation::Skip, budget),
 };
 
 fn budget(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

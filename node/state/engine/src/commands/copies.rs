@@ -17,7 +17,7 @@ use crate::command::context::{Expiry, ReadCx, WriteCx};
 use crate::command::effects::{Effect, EventClass};
 use crate::command::growth::logical_bytes;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{REPLY_TOO_LARGE, Result, SYNTAX};
 use crate::keyspace::{Entry, ValueBuilder, rdb};
 
@@ -49,7 +49,7 @@ pub const STORE: Command = Command {
         ])
         .flags(FLAGS)
         .min_engine_version(TRANSACTIONS),
-    run: Run::Write(store),
+    run: Run::Write(Propagation::Values, store),
 };
 
 pub(crate) fn encode(entry: Option<&Entry>) -> Vec<u8> {

@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use crate::command::spec::{Flags, Group, Spec};
+use crate::command::spec::{DataScope, Flags, Group, Spec, Traits};
 use crate::error::Result;
 
 /// Returns the spec of a container command's `HELP` subcommand.
@@ -10,6 +10,8 @@ pub const fn spec(group: Group, since: &'static str) -> Spec {
     Spec::new("help", group, since, "Lists the subcommands.")
         .sub_args(&[])
         .flags(Flags::LOADING.or(Flags::STALE))
+        .traits(Traits::NO_DATA)
+        .scope(DataScope::AnyShard)
 }
 
 /// Replies with the lines of a help text.

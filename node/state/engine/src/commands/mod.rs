@@ -1,8 +1,8 @@
 //! The data commands, with one directory per command family and one file per group of related
 //! commands.
 //!
-//! Each file holds command declarations followed by their handlers. Data layout belongs in
-//! `crate::types`. Tests are text files of requests and expected replies in
+//! Each file lists its `COMMANDS`, and holds their declarations and handlers. Data layout belongs
+//! in `crate::types`. Tests are text files of requests and expected replies in
 //! `tests/scripts/<family>/`, named after the command.
 //!
 //! Write handlers run on every replica when a Raft log entry, which holds a batch of commands, is
@@ -39,32 +39,59 @@ mod time;
 mod verify;
 
 pub use self::keys::{FLUSH_MODE, check_sort_pattern_slots, sort_pattern_acl_error};
-pub use self::scripts::read_only_variant;
-use crate::command::{Args, Command};
+use crate::command::{Args, Command, Run};
 
-/// All data commands, grouped by family.
-pub static FAMILIES: &[&[Command]] = &[
-    bitmaps::COMMANDS,
-    budget::COMMANDS,
-    replication::COMMANDS,
-    functions::COMMANDS,
-    geo::COMMANDS,
-    hashes::COMMANDS,
-    hyperloglogs::COMMANDS,
-    keys::COMMANDS,
-    lists::COMMANDS,
-    scripts::COMMANDS,
-    settings::COMMANDS,
-    sets::COMMANDS,
-    slots::COMMANDS,
-    sorted_sets::COMMANDS,
-    streams::COMMANDS,
-    strings::COMMANDS,
-    time::COMMANDS,
-    verify::COMMANDS,
-    abort::COMMANDS,
-    copies::COMMANDS,
+/// The commands of each file of each family.
+static FAMILIES: &[&[&[Command]]] = &[
+    bitmaps::FILES,
+    &[budget::COMMANDS],
+    &[replication::COMMANDS],
+    functions::FILES,
+    geo::FILES,
+    hashes::FILES,
+    hyperloglogs::FILES,
+    keys::FILES,
+    lists::FILES,
+    scripts::FILES,
+    &[settings::COMMANDS],
+    sets::FILES,
+    &[slots::COMMANDS],
+    sorted_sets::FILES,
+    streams::FILES,
+    strings::FILES,
+    &[time::COMMANDS],
+    &[verify::COMMANDS],
+    &[abort::COMMANDS],
+    &[copies::COMMANDS],
 ];
+
+/// Returns all data commands, in a fixed order.
+pub fn all() -> impl Iterator<Item = &'static Command> {
+    FAMILIES.iter().copied().flatten().copied().flatten()
+}
+
+// An incomplete declaration does not compile.
+const _: () = {
+    let mut families = FAMILIES;
+    while let [family, rest @ ..] = families {
+        let mut files = *family;
+        while let [file, rest @ ..] = files {
+            assert_complete(file);
+            files = rest;
+        }
+        families = rest;
+    }
+};
+
+const fn assert_complete(mut commands: &[Command]) {
+    while let [command, rest @ ..] = commands {
+        match command.run {
+            Run::Container(subcommands) => assert_complete(subcommands),
+            _ => command.spec.assert_complete(),
+        }
+        commands = rest;
+    }
+}
 
 impl Command {
     /// Whether it concerns keys that no argument names: a whole database, or those of a `SORT`
@@ -78,11 +105,7 @@ impl Command {
 
     /// The database that `MOVE` or `COPY` names for its last key.
     pub fn target_database(&self, args: &Args<'_>) -> Option<u16> {
-        let index = match self.spec.name {
-            "move" => 2,
-            "copy" => (3..args.len()).rfind(|index| args.is_keyword(*index, "db"))? + 1,
-            _ => return None,
-        };
+        let index = self.spec.target_database?(args)?;
         quoris_resp::parse_i64(args.try_get(index)?)?.try_into().ok()
     }
 }

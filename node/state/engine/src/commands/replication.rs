@@ -7,7 +7,7 @@ use quoris_resp::Writer;
 
 use crate::command::context::WriteCx;
 use crate::command::spec::{Flags, Group, Spec, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{Result, SYNTAX};
 
 pub(super) const COMMANDS: &[Command] = &[SWITCH_STREAM, PROPAGATE];
@@ -26,7 +26,7 @@ const SWITCH_STREAM: Command = Command {
     )
     .args(&[string("name").optional()])
     .flags(FLAGS),
-    run: Run::Write(switch_stream),
+    run: Run::Write(Propagation::Skip, switch_stream),
 };
 
 /// `QUORIS.PROPAGATE arg [arg …]`
@@ -41,7 +41,7 @@ const PROPAGATE: Command = Command {
     )
     .args(&[string("arg").multiple()])
     .flags(FLAGS),
-    run: Run::Write(propagate),
+    run: Run::Write(Propagation::Skip, propagate),
 };
 
 fn switch_stream(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -7,7 +7,7 @@ use quoris_resp::Writer;
 
 use crate::command::context::WriteCx;
 use crate::command::spec::{Flags, Group, Spec, block, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::settings::Settings;
 
@@ -18,7 +18,7 @@ const CHANGE_SETTINGS: Command = Command {
     spec: Spec::new("quoris.setting", Group::Server, "0.1.0", "Changes replicated settings.")
         .args(&[block("setting", &[string("name"), string("value")]).multiple()])
         .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(change_settings),
+    run: Run::Write(Propagation::Skip, change_settings),
 };
 
 /// `QUORIS.CONFIG text`
@@ -29,7 +29,7 @@ const RECORD_CONFIG: Command = Command {
     spec: Spec::new("quoris.config", Group::Server, "0.1.0", "Records users and settings.")
         .args(&[string("text")])
         .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(|_, _, reply| {
+    run: Run::Write(Propagation::Skip, |_, _, reply| {
         reply.ok();
         Ok(())
     }),

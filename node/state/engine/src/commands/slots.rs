@@ -9,9 +9,9 @@ use quoris_types::colocation::Colocation;
 
 use crate::command::context::WriteCx;
 use crate::command::effects::Effect;
-use crate::command::options;
 use crate::command::spec::{Flags, Group, Spec, integer, string};
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::error::{INVALID_SLOT, NOT_INTEGER, Result, SYNTAX};
 use crate::keyspace::migration::{MigrationAttempt, SlotChange, SlotSet, import};
 
@@ -31,7 +31,7 @@ const CHANGE_SLOTS: Command = Command {
     )
     .args(&[string("change"), string("job"), integer("attempt"), string("range").multiple()])
     .flags(FLAGS),
-    run: Run::Write(change_slots),
+    run: Run::Write(Propagation::Skip, change_slots),
 };
 
 /// `QUORIS.IMPORT job attempt chunk`
@@ -44,7 +44,7 @@ const IMPORT: Command = Command {
     )
     .args(&[string("job"), integer("attempt"), string("chunk")])
     .flags(FLAGS),
-    run: Run::Write(import_chunk),
+    run: Run::Write(Propagation::Skip, import_chunk),
 };
 
 /// `QUORIS.COLOCATION record`
@@ -54,7 +54,7 @@ const SET_COLOCATION: Command = Command {
     spec: Spec::new("quoris.colocation", Group::Server, "0.1.0", "Replaces the colocation rules.")
         .args(&[string("record")])
         .flags(FLAGS),
-    run: Run::Write(set_colocation),
+    run: Run::Write(Propagation::Skip, set_colocation),
 };
 
 /// `QUORIS.RELOCATE end`
@@ -67,7 +67,7 @@ const RELOCATE: Command = Command {
     )
     .args(&[integer("end")])
     .flags(FLAGS),
-    run: Run::Write(relocate),
+    run: Run::Write(Propagation::Skip, relocate),
 };
 
 fn change_slots(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

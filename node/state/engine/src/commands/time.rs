@@ -4,9 +4,9 @@
 use quoris_resp::Writer;
 
 use crate::command::context::WriteCx;
-use crate::command::options;
 use crate::command::spec::{Flags, Group, Spec, integer};
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::error::{NOT_INTEGER, Result};
 
 pub(super) const COMMANDS: &[Command] = &[RESET_TIME];
@@ -19,7 +19,7 @@ const RESET_TIME: Command = Command {
     spec: Spec::new("quoris.resettime", Group::Server, "0.1.0", "Sets the shard's time back.")
         .args(&[integer("unix-time-milliseconds")])
         .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(reset_time),
+    run: Run::Write(Propagation::Skip, reset_time),
 };
 
 fn reset_time(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

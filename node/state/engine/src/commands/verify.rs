@@ -6,7 +6,7 @@ use quoris_resp::Writer;
 use crate::command::context::WriteCx;
 use crate::command::effects::Effect;
 use crate::command::spec::{Flags, Group, Spec};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 
 pub(super) const COMMANDS: &[Command] = &[VERIFY];
@@ -20,7 +20,7 @@ const VERIFY: Command = Command {
         "Starts a consistency check among the replicas.",
     )
     .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(verify),
+    run: Run::Write(Propagation::Skip, verify),
 };
 
 fn verify(cx: &mut WriteCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -155,7 +155,7 @@ pub fn requests_for_all_writes(
         let is_data_command = !matches!(command.spec.group, Group::Scripting | Group::Server);
         let is_internal = command.spec.flags.has(Flags::INTERNAL);
         let is_propagated = !is_internal && command.spec.name != SKIPPED;
-        matches!(command.run, Run::Write(_)) && is_data_command && is_propagated
+        matches!(command.run, Run::Write(..)) && is_data_command && is_propagated
     });
     let mut requests = Vec::new();
     for _ in 0..count {

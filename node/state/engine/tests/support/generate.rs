@@ -114,7 +114,7 @@ pub fn commands(engine: &quoris_engine::Engine) -> Vec<(Option<&'static str>, &'
     let mut commands = Vec::new();
     for command in engine.table().iter() {
         match command.run {
-            Run::Read(_) | Run::Write(_) | Run::Script(_) => commands.push((None, command)),
+            Run::Read(_) | Run::Write(..) | Run::Script(_) => commands.push((None, command)),
             Run::Container(subcommands) => {
                 commands.extend(subcommands.iter().map(|sub| (Some(command.spec.name), sub)));
             }

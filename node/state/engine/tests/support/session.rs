@@ -3,9 +3,11 @@
 
 use std::rc::Rc;
 
+use quoris_engine::acl::CommandCatalog;
 use quoris_engine::effects::Effect;
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::scripting::Caller;
+use quoris_engine::spec::{Flags, Group, Spec};
 use quoris_engine::{
     Args, Command, Engine, Interests, ReadParams, Run, Seeds, Settings, Stamp, VERSION,
 };
@@ -23,6 +25,24 @@ const DISCONNECTED: &str = "OOM the client is disconnected";
 
 /// The time at which every session begins, in milliseconds since the Unix epoch.
 pub const START_MS: u64 = 1_700_000_000_000;
+
+/// Stand-ins for the node's commands that test scripts call.
+static NODE_COMMANDS: [Command; 2] = [noscript_command("multi"), noscript_command("subscribe")];
+
+const fn noscript_command(name: &'static str) -> Command {
+    let spec = Spec::new(name, Group::Connection, "1.0.0", "").flags(Flags::NOSCRIPT);
+    Command { spec, run: Run::Node }
+}
+
+fn host_scripts(engine: &mut Engine) {
+    thread_local! {
+        static CATALOG: Rc<CommandCatalog> = Rc::new(CommandCatalog::new(
+            quoris_engine::commands::all().chain(&NODE_COMMANDS).map(|command| (command, false)),
+        ));
+    }
+    engine.set_catalog(CATALOG.with(Rc::clone));
+    engine.set_script_host(Box::new(LuaHost::new().with_budget(INSTRUCTION_LIMIT)));
+}
 
 /// One client and the engine that it talks to.
 pub struct Session {
@@ -58,7 +78,7 @@ impl Session {
     /// A client of a new, empty engine.
     pub fn new(hash_seed: u8) -> Self {
         let mut engine = Engine::new(Settings::default(), Seeds { hash: [hash_seed; 16] });
-        engine.set_script_host(Box::new(LuaHost::new().with_budget(INSTRUCTION_LIMIT)));
+        host_scripts(&mut engine);
         Session {
             engine,
             db: 0,
@@ -84,7 +104,7 @@ impl Session {
         let digest = self.engine.digest();
         let mut restored =
             Engine::restore(&snapshot).expect("an engine should load its own snapshot");
-        restored.set_script_host(Box::new(LuaHost::new().with_budget(INSTRUCTION_LIMIT)));
+        host_scripts(&mut restored);
         self.engine = restored;
         assert_eq!(self.engine.digest(), digest, "the restored engine has the same digest");
         assert_eq!(
@@ -167,7 +187,7 @@ impl Session {
                     // The error has already been written as the reply.
                     let _ = self.engine.read(params, command, args, &mut writer);
                 }
-                Run::Write(_) => {
+                Run::Write(..) => {
                     let Session { now_ms, seed, version: engine_version, .. } = *self;
                     let stamp = Stamp { now_ms, seed, engine_version };
                     let budget = self.limit.filter(|_| command.spec.growth.needs_budget(&args));

@@ -30,7 +30,8 @@ pub(super) const SETUSER: NodeCommand = NodeCommand::new(
         &[string("username"), string("rule").optional().multiple()],
     )
     .complexity("O(N). Where N is the number of rules provided.")
-    .redis_difference(CLUSTER_WIDE_NOTE),
+    .redis_difference(CLUSTER_WIDE_NOTE)
+    .secrets(|args| (2..args.len()).collect()),
     setuser,
 );
 
@@ -39,7 +40,8 @@ pub(super) const DELUSER: NodeCommand = NodeCommand::new(
     Scope::ClusterSetting,
     subcommand_spec("deluser", "Removes users.", &[string("username").multiple()])
         .complexity("O(1) amortized time considering the typical user.")
-        .redis_difference(CLUSTER_WIDE_NOTE),
+        .redis_difference(CLUSTER_WIDE_NOTE)
+        .secrets(|args| (2..args.len()).collect()),
     deluser,
 );
 

@@ -14,9 +14,11 @@ const PER_USER_COMPLEXITY: &str = "O(N). Where N is the number of configured use
 /// ACL GETUSER username
 pub(super) const GETUSER: NodeCommand = NodeCommand::infallible(
     Scope::Connection,
-    subcommand_spec("getuser", "Describes a user.", &[string("username")]).complexity(
-        "O(N). Where N is the number of password, command and pattern rules that the user has.",
-    ),
+    subcommand_spec("getuser", "Describes a user.", &[string("username")])
+        .complexity(
+            "O(N). Where N is the number of password, command and pattern rules that the user has.",
+        )
+        .secrets(|args| (2..args.len()).collect()),
     getuser,
 );
 

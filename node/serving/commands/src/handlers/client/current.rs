@@ -1,7 +1,7 @@
 //! `CLIENT` subcommands that read or change the current connection.
 
 use quoris_engine::options::Keyword;
-use quoris_engine::spec::{Arg, one_of, string, token};
+use quoris_engine::spec::{Arg, Traits, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
 use quoris_gateway::session::ReplyMode;
@@ -9,7 +9,7 @@ use quoris_gateway::trace::TraceParent;
 use quoris_resp::Writer;
 
 use super::{ADMIN, subcommand_spec};
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Pipelining, Scope, reply_ok};
 use crate::handlers::hello::{check_name, check_name_length, set_name};
 
 const ON_OFF: Arg = one_of("enabled", &[token("on", "ON"), token("off", "OFF")]);
@@ -28,14 +28,16 @@ pub(super) const GETNAME: NodeCommand = NodeCommand::infallible(
     Scope::Connection,
     subcommand_spec("getname", "2.6.9", "Returns the connection's name."),
     getname,
-);
+)
+.pipelining(Pipelining::AtDelivery);
 
 /// CLIENT ID
 pub(super) const ID: NodeCommand = NodeCommand::infallible(
     Scope::Connection,
     subcommand_spec("id", "5.0.0", "Returns the connection's ID."),
     |cx, _, reply| reply.integer(cx.session.id as i64),
-);
+)
+.pipelining(Pipelining::AtDelivery);
 
 /// CLIENT IMPORT-SOURCE ON|OFF
 pub(super) const IMPORT_SOURCE: NodeCommand = NodeCommand::new(
@@ -51,7 +53,8 @@ pub(super) const NO_EVICT: NodeCommand = NodeCommand::new(
     Scope::Connection,
     subcommand_spec("no-evict", "7.0.0", "Exempts the connection from client eviction.")
         .sub_args(&[ON_OFF])
-        .flags(ADMIN),
+        .flags(ADMIN)
+        .traits(Traits::CHANGES_CLIENT_SETTINGS),
     no_evict,
 );
 
@@ -63,7 +66,8 @@ pub(super) const NO_TOUCH: NodeCommand = NodeCommand::new(
         "7.2.0",
         "Stops the connection's reads from updating the LRU/LFU data of keys.",
     )
-    .sub_args(&[ON_OFF]),
+    .sub_args(&[ON_OFF])
+    .traits(Traits::CHANGES_CLIENT_SETTINGS),
     no_touch,
 );
 
@@ -74,7 +78,8 @@ pub(super) const REPLY: NodeCommand = NodeCommand::new(
         &[one_of("action", &[token("on", "ON"), token("off", "OFF"), token("skip", "SKIP")])],
     ),
     reply_mode,
-);
+)
+.pipelining(Pipelining::AtDelivery);
 
 /// CLIENT SETINFO LIB-NAME|LIB-VER|TRACEPARENT value
 pub(super) const SETINFO: NodeCommand = NodeCommand::new(
@@ -98,9 +103,11 @@ pub(super) const SETNAME: NodeCommand = NodeCommand::new(
     subcommand_spec("setname", "2.6.9", "Names the connection.")
         .sub_args(&[string("connection-name")])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .redis_difference("The name may have at most 1,024 bytes."),
+        .redis_difference("The name may have at most 1,024 bytes.")
+        .traits(Traits::CHANGES_CLIENT_SETTINGS),
     setname,
-);
+)
+.pipelining(Pipelining::AtDelivery);
 
 fn capa(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     // Unknown capabilities are accepted for forward compatibility.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quoris_engine::options::Keyword;
-use quoris_engine::spec::{integer, one_of, token};
+use quoris_engine::spec::{Traits, integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result, error, options};
 use quoris_gateway::Outcome;
 use quoris_gateway::observe::client_info::write_client_line;
@@ -14,7 +14,7 @@ use quoris_resp::{Reply, Writer};
 
 use super::{ADMIN, ClientType, subcommand_spec};
 use crate::all_nodes::merge;
-use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope};
 
 /// CLIENT INFO
 pub(super) const INFO: NodeCommand = NodeCommand::new(
@@ -44,9 +44,11 @@ pub(super) const LIST: NodeCommand = NodeCommand::new(
         ])
         .flags(ADMIN)
         .complexity("O(N) where N is the number of client connections")
-        .tips(&["nondeterministic_output"]),
+        .tips(&["nondeterministic_output"])
+        .traits(Traits::DASHBOARD_POLL),
     list,
-);
+)
+.requirement(Requirement::None);
 
 const INVALID_ID: CommandError = CommandError::fixed("ERR Invalid client ID");
 

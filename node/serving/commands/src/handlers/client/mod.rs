@@ -8,7 +8,7 @@ mod tracking;
 mod unblock;
 
 use quoris_engine::options::Keyword;
-use quoris_engine::spec::{Flags, Group, Spec};
+use quoris_engine::spec::{Flags, Group, Spec, Traits};
 use quoris_engine::{CommandError, Result};
 use quoris_gateway::session::Session;
 
@@ -22,7 +22,10 @@ const FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
 const ADMIN: Flags = FLAGS.or(Flags::ADMIN);
 
 const fn subcommand_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
-    Spec::new(name, Group::Connection, since, summary).sub_args(&[]).flags(FLAGS)
+    Spec::new(name, Group::Connection, since, summary)
+        .sub_args(&[])
+        .flags(FLAGS)
+        .traits(Traits::KEEPS_CACHING_FLAG)
 }
 
 /// CLIENT subcommand

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quoris_engine::options::Keyword;
-use quoris_engine::spec::{integer, one_of, token};
+use quoris_engine::spec::{Traits, integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::{Outcome, Pause, node_error};
 use quoris_resp::{Writer, parse_i64};
@@ -33,7 +33,8 @@ pub(super) const UNPAUSE: NodeCommand = NodeCommand::new(
     Scope::AllNodes(merge::ALL_SUCCEEDED),
     subcommand_spec("unpause", "6.2.0", "Resumes paused clients.")
         .flags(ADMIN)
-        .complexity("O(N) Where N is the number of paused clients"),
+        .complexity("O(N) Where N is the number of paused clients")
+        .traits(Traits::ENDS_PAUSE),
     unpause,
 );
 

@@ -1,7 +1,7 @@
 //! `CLIENT TRACKING` and related subcommands. The implementation is in [`quoris_gateway::Gateway::tracking`].
 
 use quoris_engine::options::{self, OptionParser};
-use quoris_engine::spec::{integer, one_of, string, token};
+use quoris_engine::spec::{Traits, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::registry::Required;
 use quoris_gateway::session::{ClientTracking, Mode, Options};
@@ -11,7 +11,7 @@ use quoris_shard_api::parse_spans;
 
 use super::subcommand_spec;
 use crate::all_nodes::{incomplete, run_on_peers};
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope, reply_ok};
 
 /// CLIENT CACHING YES|NO
 pub(super) const CACHING: NodeCommand = NodeCommand::new(
@@ -21,7 +21,8 @@ pub(super) const CACHING: NodeCommand = NodeCommand::new(
         "6.0.0",
         "Controls whether the keys of the next command are tracked.",
     )
-    .sub_args(&[one_of("mode", &[token("yes", "YES"), token("no", "NO")])]),
+    .sub_args(&[one_of("mode", &[token("yes", "YES"), token("no", "NO")])])
+    .traits(Traits::ENABLES_TRACKING),
     caching,
 );
 
@@ -54,9 +55,11 @@ pub(super) const TRACKING: NodeCommand = NodeCommand::new(
         token("optout", "OPTOUT").optional(),
         token("noloop", "NOLOOP").optional(),
     ])
-    .complexity("O(1). Some options may introduce additional complexity."),
+    .complexity("O(1). Some options may introduce additional complexity.")
+    .traits(Traits::CHANGES_CLIENT_SETTINGS.or(Traits::ENABLES_TRACKING)),
     tracking,
-);
+)
+.requirement(Requirement::Lease);
 
 /// CLIENT TRACKINGINFO
 pub(super) const TRACKINGINFO: NodeCommand = NodeCommand::infallible(

@@ -19,7 +19,7 @@ use quoris_types::version::TRANSACTIONS;
 use tokio::time::{Instant, sleep};
 
 use super::{extension_spec, failure, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope};
 use crate::handlers::map::{Value, write_map};
 use crate::server::Server;
 
@@ -66,7 +66,8 @@ pub(super) const BACKUP: NodeCommand = NodeCommand::new(
         .sub_args(&[integer("offset"), integer("cluster-version").optional()])
         .complexity("O(N) where N is the number of keys, concurrently with other commands"),
     start_backup,
-);
+)
+.requirement(Requirement::Backup);
 
 /// CLUSTER BACKUPINFO
 pub(super) const BACKUPINFO: NodeCommand = NodeCommand::new(
@@ -75,7 +76,8 @@ pub(super) const BACKUPINFO: NodeCommand = NodeCommand::new(
         .redis_difference("Not in Redis: `cluster-cli backup` sends it.")
         .complexity("O(N) where N is the number of users"),
     backup_info,
-);
+)
+.requirement(Requirement::Backup);
 
 /// CLUSTER BACKUPPAUSE milliseconds
 pub(super) const BACKUPPAUSE: NodeCommand = NodeCommand::new(
@@ -85,7 +87,8 @@ pub(super) const BACKUPPAUSE: NodeCommand = NodeCommand::new(
         .sub_args(&[integer("milliseconds")])
         .complexity("O(1)"),
     backup_pause,
-);
+)
+.requirement(Requirement::Backup);
 
 /// CLUSTER BACKUPDATA position
 pub(super) const BACKUPDATA: NodeCommand = NodeCommand::new(
@@ -95,7 +98,8 @@ pub(super) const BACKUPDATA: NodeCommand = NodeCommand::new(
         .sub_args(&[integer("position")])
         .complexity("O(1)"),
     backup_data,
-);
+)
+.requirement(Requirement::Backup);
 
 /// CLUSTER BACKUPDONE bytes
 pub(super) const BACKUPDONE: NodeCommand = NodeCommand::new(
@@ -105,7 +109,8 @@ pub(super) const BACKUPDONE: NodeCommand = NodeCommand::new(
         .sub_args(&[integer("bytes")])
         .complexity("O(1)"),
     backup_done,
-);
+)
+.requirement(Requirement::Backup);
 
 /// CLUSTER UNPACK piece
 pub(super) const UNPACK: NodeCommand = NodeCommand::new(

@@ -1,7 +1,7 @@
 //! `CLUSTER COLOCATE` and `CLUSTER COLOCATION`.
 
 use quoris_cluster::Cluster;
-use quoris_engine::spec::{integer, one_of, string, token};
+use quoris_engine::spec::{Traits, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
@@ -34,7 +34,8 @@ pub(super) const COLOCATION: NodeCommand = NodeCommand::new(
         .sub_args(&[token("sync", "SYNC").optional()])
         .redis_difference(
             "Not in Redis. With `SYNC`, the node first catches up with the topology group.",
-        ),
+        )
+        .traits(Traits::DASHBOARD_POLL),
     colocation,
 );
 

@@ -5,7 +5,7 @@ use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
 use super::{extension_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope, reply_ok};
 
 const SOLE_VOTER: CommandError = CommandError::fixed(
     "ERR This node is the only voter of its shard, so no other node can take over",
@@ -20,7 +20,8 @@ pub(super) const DRAIN: NodeCommand = NodeCommand::new(
     )
     .redis_difference("Not in Redis. Lasts until `CLUSTER UNDRAIN` or until the node stops."),
     drain,
-);
+)
+.requirement(Requirement::Lease);
 
 /// CLUSTER UNDRAIN
 pub(super) const UNDRAIN: NodeCommand = NodeCommand::new(
@@ -28,7 +29,8 @@ pub(super) const UNDRAIN: NodeCommand = NodeCommand::new(
     extension_spec("undrain", "Allows this node to become a leader again.")
         .redis_difference("Not in Redis."),
     undrain,
-);
+)
+.requirement(Requirement::Lease);
 
 fn drain(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;

@@ -1,13 +1,13 @@
 //! `CLUSTER EVENTS`, `SAMPLES` and `BACKUPS`: queries of this node's event log and metric history.
 
-use quoris_engine::spec::{Arg, Spec, integer};
+use quoris_engine::spec::{Arg, Spec, Traits, integer};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_env::event_log::{Event, Query, QueryKind, Record};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
 use super::{extension_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope};
 use crate::handlers::map::{Value, write_map};
 
 /// Number of records returned without `COUNT` or `SINCE`.
@@ -35,23 +35,29 @@ const fn history_spec(name: &'static str, summary: &'static str) -> Spec {
 /// `CLUSTER EVENTS [COUNT count] [SINCE unix-time-ms]`
 pub(super) const EVENTS: NodeCommand = NodeCommand::new(
     Scope::Refused,
-    history_spec("events", "Returns the node's event log, oldest first."),
+    history_spec("events", "Returns the node's event log, oldest first.")
+        .traits(Traits::DASHBOARD_POLL),
     events,
-);
+)
+.requirement(Requirement::None);
 
 /// `CLUSTER SAMPLES [COUNT count] [SINCE unix-time-ms]`
 pub(super) const SAMPLES: NodeCommand = NodeCommand::new(
     Scope::Refused,
-    history_spec("samples", "Returns the node's main metrics for the last week, oldest first."),
+    history_spec("samples", "Returns the node's main metrics for the last week, oldest first.")
+        .traits(Traits::DASHBOARD_POLL),
     samples,
-);
+)
+.requirement(Requirement::None);
 
 /// `CLUSTER BACKUPS [COUNT count] [SINCE unix-time-ms]`
 pub(super) const BACKUPS: NodeCommand = NodeCommand::new(
     Scope::Refused,
-    history_spec("backups", "Returns the backups that were reported to the node, oldest first."),
+    history_spec("backups", "Returns the backups that were reported to the node, oldest first.")
+        .traits(Traits::DASHBOARD_POLL),
     backups,
-);
+)
+.requirement(Requirement::None);
 
 fn events(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     reply_with_records(cx, QueryKind::Events, args, |record, reply| {

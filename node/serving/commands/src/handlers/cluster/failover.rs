@@ -20,7 +20,7 @@ use quoris_topology::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{admin_spec, failure, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope};
 
 const NO_QUORUM: CommandError = CommandError::fixed(
     "ERR This node could not be elected: an election needs a quorum of its shard, even with \
@@ -48,7 +48,8 @@ pub(super) const FAILOVER: NodeCommand = NodeCommand::new(
     )
     .optional()]),
     failover,
-);
+)
+.requirement(Requirement::Lease);
 
 fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;

@@ -20,7 +20,7 @@ use quoris_topology::Plan;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{admin_spec, extension_spec, failure, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope, reply_ok};
 use crate::server::Server;
 
 /// Limit on how long clients are paused.
@@ -42,7 +42,8 @@ pub(super) const FORM: NodeCommand = NodeCommand::new(
         .sub_args(&[string("plan")])
         .complexity("O(N) where N is the number of nodes in the plan"),
     handle_form,
-);
+)
+.requirement(Requirement::Repair);
 
 /// CLUSTER PLANKEY
 pub(super) const PLANKEY: NodeCommand = NodeCommand::new(
@@ -52,7 +53,8 @@ pub(super) const PLANKEY: NodeCommand = NodeCommand::new(
             "Not in Redis: `cluster-cli` uses it to keep the plan confidential in transit.",
         ),
     plan_key,
-);
+)
+.requirement(Requirement::None);
 
 /// CLUSTER SAVECONFIG
 pub(super) const SAVECONFIG: NodeCommand = NodeCommand::new(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoris_config::table::DIRECTIVES;
+use quoris_engine::spec::Traits;
 use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
@@ -23,10 +24,12 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 /// CLUSTER HEALTH
 pub(super) const HEALTH: NodeCommand = NodeCommand::new(
     Scope::Refused,
-    info_spec("health", "7.2.0", "Returns the node's live Raft state as JSON.").redis_difference(
-        "Not in Redis. Commits a no-op entry in each Raft group that the node leads; used by \
+    info_spec("health", "7.2.0", "Returns the node's live Raft state as JSON.")
+        .redis_difference(
+            "Not in Redis. Commits a no-op entry in each Raft group that the node leads; used by \
          `cluster-cli check`.",
-    ),
+        )
+        .traits(Traits::DASHBOARD_POLL),
     health,
 );
 

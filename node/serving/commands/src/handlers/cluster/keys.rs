@@ -3,7 +3,7 @@
 use quoris_cluster::Route;
 use quoris_engine::commands::FLUSH_MODE;
 use quoris_engine::options;
-use quoris_engine::spec::{Categories, Flags, integer, string};
+use quoris_engine::spec::{Categories, Flags, Traits, integer, string};
 use quoris_engine::{Args, CommandError, Result, Slot, error};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::Writer;
@@ -31,7 +31,8 @@ pub(super) const COUNTKEYSINSLOT: NodeCommand = NodeCommand::new(
     info_spec("countkeysinslot", "3.0.0", "Returns the number of keys in a slot.")
         .sub_args(&[integer("slot")])
         .flags(Flags::STALE)
-        .tips(&[]),
+        .tips(&[])
+        .traits(Traits::OBSERVES_DATA),
     count_keys_in_slot,
 );
 
@@ -41,7 +42,8 @@ pub(super) const GETKEYSINSLOT: NodeCommand = NodeCommand::new(
     info_spec("getkeysinslot", "3.0.0", "Returns keys of a slot.")
         .sub_args(&[integer("slot"), integer("count")])
         .flags(Flags::STALE)
-        .complexity("O(N) where N is the number of requested keys"),
+        .complexity("O(N) where N is the number of requested keys")
+        .traits(Traits::OBSERVES_DATA),
     get_keys_in_slot,
 );
 

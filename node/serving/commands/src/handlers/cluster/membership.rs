@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use quoris_cluster::{JoinState, MembershipError, ShardChoice};
-use quoris_engine::spec::{integer, one_of, string, token};
+use quoris_engine::spec::{Traits, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error, options};
 use quoris_gateway::{Outcome, host_and_port};
 use quoris_interop::Target;
@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use super::form::join;
 use super::{admin_spec, extension_spec, failure, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope, reply_ok};
 use crate::server::Server;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -84,7 +84,8 @@ pub(super) const MEET: NodeCommand = NodeCommand::new(
     )
     .sub_args(&[string("ip"), integer("port"), integer("cluster-bus-port").optional()]),
     meet,
-);
+)
+.requirement(Requirement::Repair);
 
 /// CLUSTER FORGET node-id
 pub(super) const FORGET: NodeCommand = NodeCommand::new(
@@ -109,7 +110,8 @@ pub(super) const RESET: NodeCommand = NodeCommand::new(
             one_of("reset-type", &[token("hard", "HARD"), token("soft", "SOFT")]).optional()
         ]),
     reset,
-);
+)
+.requirement(Requirement::Repair);
 
 /// `CLUSTER CLAIM cluster-id [proof] [exempt-node-id]`
 pub(super) const CLAIM: NodeCommand = NodeCommand::new(
@@ -122,9 +124,11 @@ pub(super) const CLAIM: NodeCommand = NodeCommand::new(
             string("cluster-id"),
             string("proof").optional(),
             string("exempt-node-id").optional(),
-        ]),
+        ])
+        .traits(Traits::ACCEPTS_PASSWORD_PROOF),
     claim,
-);
+)
+.requirement(Requirement::Repair);
 
 fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let id = String::from_utf8_lossy(&args[2]).parse();
@@ -169,7 +173,8 @@ pub(super) const DEPARTURES: NodeCommand = NodeCommand::new(
     .redis_difference("Not in Redis: `cluster-cli` resumes membership changes with it.")
     .complexity("O(N) where N is the number of departures, at most 256"),
     departures,
-);
+)
+.requirement(Requirement::None);
 
 fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use quoris_cluster::{Cluster, CommitError};
-use quoris_engine::spec::{Arg, block, integer, one_of, string, token};
+use quoris_engine::spec::{Arg, Traits, block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
 use quoris_resp::{Writer, parse_i64};
@@ -85,7 +85,8 @@ pub(super) const MIGRATION: NodeCommand = NodeCommand::new(
         ],
     )])
     .arity(-3)
-    .redis_difference("Can be sent to any node, covers all migrations, and can also pause them."),
+    .redis_difference("Can be sent to any node, covers all migrations, and can also pause them.")
+    .traits(Traits::HAS_STATUS_FORM),
     migration,
 );
 

@@ -11,7 +11,7 @@ use quoris_topology::{JobId, Migration, SlotRange};
 use super::migrate::format_range;
 use super::views::write_fields;
 use super::{admin_spec, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope};
 
 /// CLUSTER GETSLOTMIGRATIONS
 pub(super) const GETSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
@@ -19,7 +19,8 @@ pub(super) const GETSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
     admin_spec("getslotmigrations", "9.0.0", "Lists migrations, the newest first.")
         .redis_difference("Every node reports all migrations of the cluster."),
     get_slot_migrations,
-);
+)
+.requirement(Requirement::None);
 
 type Fields = Vec<(&'static str, Field)>;
 

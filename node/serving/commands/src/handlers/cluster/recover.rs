@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::{extension_spec, failure};
 use crate::background::storage_faults::is_disk_full;
-use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope};
 use crate::server::Server;
 
 /// An archive that is slow or unavailable delays a recovery by at most this long.
@@ -36,7 +36,8 @@ pub(super) const RECOVER: NodeCommand = NodeCommand::new(
         .sub_args(&[string("request")])
         .complexity("O(N) where N is the number of nodes and slots"),
     recover,
-);
+)
+.requirement(Requirement::Repair);
 
 /// Available with `cluster-enabled no` too, because a standalone node can be in safe mode.
 fn recover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {

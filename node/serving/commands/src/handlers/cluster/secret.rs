@@ -7,7 +7,7 @@ use quoris_gateway::Outcome;
 use quoris_resp::{Writer, parse_i64};
 
 use super::{extension_spec, failure, require_cluster};
-use crate::declare::{NodeCommand, NodeCx, Scope, reply_ok};
+use crate::declare::{NodeCommand, NodeCx, Requirement, Scope, reply_ok};
 
 const INVALID_VERSION: CommandError = CommandError::fixed("ERR Invalid secret version");
 const NOT_SEALED: CommandError =
@@ -30,9 +30,11 @@ pub(super) const SECRET: NodeCommand = NodeCommand::new(
             ),
             integer("version").optional(),
             string("sealed-secret").optional(),
-        ]),
+        ])
+        .secrets(|args| (4..args.len()).collect()),
     secret,
-);
+)
+.requirement(Requirement::Repair);
 
 fn secret(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;

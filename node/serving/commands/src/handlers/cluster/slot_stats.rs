@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use quoris_engine::options;
-use quoris_engine::spec::{Arg, block, integer, one_of, string, token};
+use quoris_engine::spec::{Arg, Traits, block, integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, SLOT_COUNT, Slot, error};
 use quoris_gateway::Outcome;
 use quoris_gateway::observe::slots::ResourceUsage;
@@ -50,7 +50,8 @@ pub(super) const SLOT_STATS: NodeCommand = NodeCommand::new(
         .sub_args(ARGUMENTS)
         .tips(&["nondeterministic_output", "request_policy:all_shards"])
         .redis_difference("Also reports `memory-bytes`, estimated from a sample if there are many keys.")
-        .complexity("O(N) where N is the number of slots, and of keys up to 100,000. O(N*log(N)) with ORDERBY."),
+        .complexity("O(N) where N is the number of slots, and of keys up to 100,000. O(N*log(N)) with ORDERBY.")
+        .traits(Traits::OBSERVES_DATA.or(Traits::DASHBOARD_POLL)),
     slot_stats,
 );
 

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use quoris_cluster::Cluster;
-use quoris_engine::spec::{Arg, Flags, Spec, string};
+use quoris_engine::spec::{Arg, Flags, Spec, Traits, string};
 use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
@@ -29,7 +29,8 @@ pub(super) const SLOTS: NodeCommand = NodeCommand::new(
 pub(super) const SHARDS: NodeCommand = NodeCommand::new(
     Scope::Refused,
     info_spec("shards", "7.0.0", "Lists the shards with their slots and nodes.")
-        .complexity("O(N) where N is the total number of cluster nodes"),
+        .complexity("O(N) where N is the total number of cluster nodes")
+        .traits(Traits::DASHBOARD_POLL),
     shards,
 );
 
@@ -44,14 +45,15 @@ pub(super) const NODES: NodeCommand = NodeCommand::new(
 /// CLUSTER INFO
 pub(super) const INFO: NodeCommand = NodeCommand::new(
     Scope::Refused,
-    info_spec("info", "3.0.0", "Returns the state of the cluster."),
+    info_spec("info", "3.0.0", "Returns the state of the cluster.")
+        .traits(Traits::REPORTS_SHARD.or(Traits::DASHBOARD_POLL)),
     info,
 );
 
 /// CLUSTER MYID
 pub(super) const MYID: NodeCommand = NodeCommand::new(
     Scope::Refused,
-    info_spec("myid", "3.0.0", "Returns the node's ID.").tips(&[]),
+    info_spec("myid", "3.0.0", "Returns the node's ID.").tips(&[]).traits(Traits::DASHBOARD_POLL),
     my_id,
 );
 

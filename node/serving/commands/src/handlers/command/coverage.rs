@@ -28,31 +28,26 @@ fn error_reply(registry: &Registry, name: &str) -> String {
     error.as_str().trim_end().to_owned()
 }
 
+/// `UPDATE_GOLDENFILES=1 cargo test -p quoris-commands coverage::` brings the error replies up to date.
 #[test]
 fn implemented_commands_match_the_list() {
     let registry = crate::registry();
-    let mut mismatches = Vec::new();
-    let (mut implemented, mut subcommands, mut total) = (0, 0, 0);
-    for (name, expected) in listed_commands() {
-        let found = lookup(&registry, name.as_bytes());
-        total += 1;
-        implemented += usize::from(found.is_some());
-        subcommands += usize::from(found.is_some() && name.contains('|'));
-        match (found, expected) {
-            (Some(_), None) => {}
-            (Some(_), Some(_)) => mismatches
-                .push(format!("{name} is implemented: remove its error reply from the list")),
-            (None, None) => mismatches.push(format!("{name} is missing")),
-            (None, Some(expected)) => {
-                let actual = error_reply(&registry, name);
-                if actual != expected {
-                    mismatches.push(format!("{name} replies with {actual}"));
-                }
-            }
+    let updated = LIST.lines().map(|line| {
+        let name = line.split(" -> ").next().unwrap_or_default();
+        if line.starts_with('#') || lookup(&registry, name.as_bytes()).is_some() {
+            format!("{name}\n")
+        } else {
+            format!("{name} -> {}\n", error_reply(&registry, name))
         }
+    });
+    let updated: String = updated.collect();
+    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/handlers/command/redis_8_8_names.txt");
+        return std::fs::write(path, updated).expect("the list is writable");
     }
-    println!("{implemented} of {total} commands of Redis 8.8, {subcommands} of them subcommands");
-    assert!(mismatches.is_empty(), "\n{}", mismatches.join("\n"));
+    let changes: Vec<_> =
+        LIST.lines().zip(updated.lines()).filter(|(old, new)| old != new).collect();
+    assert!(changes.is_empty(), "the list is out of date: set UPDATE_GOLDENFILES=1\n{changes:#?}");
 }
 
 #[test]

@@ -37,7 +37,7 @@ fn flags(command_ref: CommandRef) -> Vec<&'static str> {
     let declared = command_ref.command.spec.flags;
     let mut flags = Vec::new();
     match command_ref.command.run {
-        Run::Write(_) | Run::Script(_) if has_write_flag(command_ref) => flags.push("write"),
+        Run::Write(..) | Run::Script(_) if has_write_flag(command_ref) => flags.push("write"),
         Run::Read(_)
             if command_ref.command.spec.key_specs[0].is_some() || reads_data(command_ref) =>
         {

@@ -6,7 +6,7 @@ mod protocol;
 use std::time::Duration;
 
 use quoris_engine::options::Keyword;
-use quoris_engine::spec::{Flags, Group, Spec, string};
+use quoris_engine::spec::{Flags, Group, Spec, Traits, string};
 use quoris_engine::{Args, CommandError, Result, Settings};
 use quoris_gateway::{Outcome, node_error};
 use quoris_resp::{Writer, parse_double, parse_i64};
@@ -26,7 +26,8 @@ const DEBUG: NodeCommand = NodeCommand::new(
         .arity(-2)
         .unlisted_keys(inspected_keys)
         .complexity("Depends on subcommand.")
-        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE)),
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE))
+        .traits(Traits::OBSERVES_DATA),
     debug,
 );
 

@@ -19,7 +19,7 @@ mod value;
 mod writer;
 
 use quoris_engine::options::Keyword;
-use quoris_engine::spec::{Categories, Flags, Group, Spec, string};
+use quoris_engine::spec::{Categories, Flags, Group, Spec, Traits, string};
 use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
@@ -40,7 +40,12 @@ const INFO: NodeCommand = NodeCommand::new(
         .args(&[string("section").optional().multiple()])
         .flags(Flags::LOADING.or(Flags::STALE))
         .categories(Categories::DANGEROUS)
-        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
+        .traits(Traits::REPORTS_SHARD)
+        .traits(Traits::WAITS_FOR_OWN_WRITES)
+        .traits(Traits::NEEDS_PEER_REPORTS)
+        .traits(Traits::ANSWERS_PEERS)
+        .traits(Traits::DASHBOARD_POLL),
     info,
 );
 

@@ -1,6 +1,6 @@
 //! PUBLISH and SPUBLISH.
 
-use quoris_engine::spec::{Channels, Flags, string};
+use quoris_engine::spec::{Channels, Flags, Traits, string};
 use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
 use quoris_gateway::pubsub::Publisher;
@@ -8,7 +8,7 @@ use quoris_gateway::session::{Kind, ReplyMode};
 use quoris_resp::Writer;
 
 use super::{FLAGS, SHARD_CHANNEL, pubsub_spec, shard_channels};
-use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::declare::{NodeCommand, NodeCx, Pipelining, Scope};
 
 /// PUBLISH channel message
 pub(super) const PUBLISH: NodeCommand = NodeCommand::new(
@@ -17,9 +17,11 @@ pub(super) const PUBLISH: NodeCommand = NodeCommand::new(
         .args(&[string("channel"), string("message")])
         .channels(Channels::One)
         .complexity("O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number of subscribed patterns (by any client).")
-        .flags(FLAGS.or(Flags::FAST)),
+        .flags(FLAGS.or(Flags::FAST))
+        .traits(Traits::PUBLISHES),
     |cx, args, reply| publish(cx, Kind::Channel, args, reply),
-);
+)
+.pipelining(Pipelining::AfterCommit);
 
 /// SPUBLISH shardchannel message
 pub(super) const SPUBLISH: NodeCommand = NodeCommand::new(
@@ -31,9 +33,11 @@ pub(super) const SPUBLISH: NodeCommand = NodeCommand::new(
         .complexity(
             "O(N) where N is the number of clients subscribed to the receiving shard channel.",
         )
-        .flags(FLAGS.or(Flags::FAST)),
+        .flags(FLAGS.or(Flags::FAST))
+        .traits(Traits::PUBLISHES),
     |cx, args, reply| publish(cx, Kind::Shard, args, reply),
-);
+)
+.pipelining(Pipelining::AfterCommit);
 
 fn publish(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if cx.session.is_standalone() || cx.gateway.cluster.membership.is_removed() {

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use quoris_engine::spec::{Channels, Flags, Spec, pattern, string};
+use quoris_engine::spec::{Channels, Flags, Spec, Traits, pattern, string};
 use quoris_engine::{Args, Result};
 use quoris_gateway::session::Kind;
 use quoris_gateway::{Outcome, node_error};
@@ -12,7 +12,9 @@ use super::{FLAGS, SHARD_CHANNEL, pubsub_spec, shard_channels};
 use crate::declare::{NodeCommand, NodeCx, Scope};
 
 const fn subscription_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
-    pubsub_spec(name, since, summary).flags(FLAGS.or(Flags::NOSCRIPT))
+    pubsub_spec(name, since, summary)
+        .flags(FLAGS.or(Flags::NOSCRIPT))
+        .traits(Traits::CHANGES_SUBSCRIPTIONS)
 }
 
 /// `SUBSCRIBE channel [channel ...]`

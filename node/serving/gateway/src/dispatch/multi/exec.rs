@@ -5,7 +5,7 @@
 //! in flight that may change a watched key.
 
 use quoris_engine::scripting::ReadOnlyReason;
-use quoris_engine::spec::Flags;
+use quoris_engine::spec::{Flags, ScriptRole};
 use quoris_engine::{Args, CommandError, Run};
 use quoris_resp::{Writer, encode_command, parse_i64};
 use quoris_shard_api::{
@@ -28,7 +28,9 @@ use crate::session::{ConnectionState, apply_reply_mode};
 /// replaced by one that writes in the meantime.
 pub(in crate::dispatch) fn stays_read_only(entry: &CommandEntry, variant: ReadOnlyVariant) -> bool {
     match variant.reason {
-        ReadOnlyReason::Declared => entry.command.spec.name != "fcall",
+        ReadOnlyReason::Declared => {
+            !(entry.has_role(ScriptRole::RunsFunction) && entry.command.is_write())
+        }
         ReadOnlyReason::NotLeader => true,
         ReadOnlyReason::NoReplicas => false,
     }
@@ -62,20 +64,19 @@ impl Runner<'_> {
             self.read_only_variant(entry, &args).filter(|_| self.session.standalone().is_none());
         let kind = match entry.command.run {
             Run::Read(_) => ItemKind::Read,
-            Run::Write(_) | Run::Script(_)
+            Run::Write(..) | Run::Script(_)
                 if variant.is_some_and(|script| stays_read_only(entry, script)) =>
             {
                 ItemKind::Read
             }
-            Run::Write(_) | Run::Script(_) => ItemKind::Write,
+            Run::Write(..) | Run::Script(_) => ItemKind::Write,
             Run::Node | Run::Container(_) => ItemKind::Node,
         };
         let decision = match kind {
             ItemKind::Node if entry.keys == Keys::None => Ok(()),
             ItemKind::Node => self.route_shard_channel(entry, &args),
             // It is routed at `EXEC`, on the leader.
-            _ if self.session.standalone().is_some() => Ok(()),
-            _ if self.session.proxy().is_some() => self.check_engine_version(entry),
+            _ if self.session.standalone().is_some() || self.session.proxy().is_some() => Ok(()),
             _ => {
                 let access = Access::of(entry, kind == ItemKind::Write);
                 let access = Access { reads: false, has_scripts: false, ..access };

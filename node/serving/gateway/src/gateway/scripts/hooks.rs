@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::scripting::{ScriptHooks, rejections};
-use quoris_engine::spec::Flags;
+use quoris_engine::spec::{Flags, Traits};
 use quoris_engine::{Args, CommandError, Result, Run};
 use quoris_resp::Writer;
 use tokio::time::Instant;
@@ -232,8 +232,7 @@ impl ScriptHooks for NodeScriptHooks {
             });
         };
         // These would change how the client's replies are delivered.
-        let changes_client =
-            entry.has(Flags::PUBSUB) || matches!(entry.command.spec.name, "monitor" | "multi");
+        let changes_client = entry.has(Flags::PUBSUB) || entry.has_trait(Traits::DIVERTS_REPLIES);
         if entry.has(Flags::NOSCRIPT)
             && (changes_client || !gateway.service.allows_denied_script_commands())
         {

@@ -30,6 +30,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use quoris_config::Config;
 use quoris_engine::effects::Effect;
+use quoris_engine::spec::Traits;
 use quoris_engine::{KeyState, Run};
 use quoris_shard_api::ShardService;
 use quoris_transactions::locks::LockedKey;
@@ -161,7 +162,7 @@ impl Tracking {
     /// Adds the keys that a command read to the tracking table.
     #[cold]
     pub(crate) fn track_read(&self, executed: &ExecutedCommand<'_>) {
-        if executed.entry.container == Some("client") {
+        if executed.entry.has_trait(Traits::KEEPS_CACHING_FLAG) {
             // `CLIENT CACHING` applies to the next command, so it must not reset the flag itself.
             return;
         }

@@ -4,7 +4,7 @@
 //! the commands that will become the next log entry.
 
 use quoris_engine::Args;
-use quoris_engine::spec::Group;
+use quoris_engine::spec::{Group, Traits};
 use quoris_shard_api::{Client as _, CommandInfo, Frontend, ItemKind, LockSubject, ShardEvent};
 use quoris_transactions::locks::Access;
 
@@ -117,7 +117,7 @@ fn for_each_pushed_key<'a>(
 ) {
     let pushes = pushed_group(entry).is_some();
     // Other stream commands are handled through their effects after they are applied.
-    if entry.command.spec.group == Group::Stream && entry.command.spec.name != "xadd" {
+    if entry.command.spec.group == Group::Stream && !entry.has_trait(Traits::APPENDS_ENTRY) {
         return;
     }
     let mut key_indexes = Vec::new();

@@ -34,9 +34,9 @@ impl<F: Frontend> Service<F> {
         let (mut has_scripts, mut may_be_stale) = (false, false);
         CommandList::for_each(&job.commands, |PartCommand { args, .. }| {
             let engine = self.engine.metadata();
-            if engine.resolve(&args).is_some_and(is_script) {
+            if let Some(command) = engine.resolve(&args).filter(|it| is_script(it)) {
                 has_scripts = true;
-                may_be_stale |= engine.may_lack_script(&args);
+                may_be_stale |= engine.may_lack_script(command, &args);
             }
         });
         if !has_scripts {
@@ -108,14 +108,15 @@ impl<F: Frontend> Service<F> {
             let info = self.commands.iter().find(|it| it.command.spec.name == command.spec.name);
             let command = info.expect("the frontend has all commands of the engine");
             let call = Call { client, command, kind: ItemKind::Write, args, db };
-            let end = scratch.with_scripting(&self.engine.borrow(), &args, |scratch| {
-                self.run_script(
-                    &call,
-                    /* is_speculative */ false,
-                    reply,
-                    |it| run(scratch, it),
-                )
-            });
+            let end =
+                scratch.with_scripting(&self.engine.borrow(), command.command, &args, |scratch| {
+                    self.run_script(
+                        &call,
+                        /* is_speculative */ false,
+                        reply,
+                        |it| run(scratch, it),
+                    )
+                });
             if self.scripts.is_aborted.get() || end.stop_reason.is_some() {
                 return Err(end.stop_reason.and(end.result.err()));
             }

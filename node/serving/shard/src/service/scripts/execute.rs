@@ -15,7 +15,7 @@ use quoris_consensus::Outcome;
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::sessions::RequestMarker;
-use quoris_engine::spec::{Flags, Group};
+use quoris_engine::spec::{Flags, Group, Traits};
 use quoris_engine::{Args, CommandError, PREFETCH_BATCH, PrefetchTarget, PreparedKey, Result};
 use quoris_resp::{Protocol, Writer, parse_i64, split_reply};
 use quoris_shard_api::{
@@ -115,9 +115,9 @@ impl<F: Frontend> Service<F> {
 /// The protocol to which a queued `HELLO` switches. It runs when the batch is delivered, but the
 /// replies that follow it are encoded before. With options it may fail, so its result is unknown.
 fn protocol_after<C>(call: &Call<'_, C>) -> Option<Protocol> {
-    match (call.command.command.spec.name, call.args.len(), call.args.try_get(1)?) {
-        ("hello", 2, b"2") => Some(Protocol::Resp2),
-        ("hello", 2, b"3") => Some(Protocol::Resp3),
+    match (call.command.has_trait(Traits::SETS_PROTOCOL), call.args.len(), call.args.try_get(1)?) {
+        (true, 2, b"2") => Some(Protocol::Resp2),
+        (true, 2, b"3") => Some(Protocol::Resp3),
         _ => None,
     }
 }
@@ -385,7 +385,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
             ItemKind::Exec(_) | ItemKind::ReadyReply => false,
             ItemKind::Node => {
                 self.protocol = protocol_after(call).unwrap_or(self.protocol);
-                call.command.observes_data || call.command.command.spec.name == "info"
+                call.command.observes_data || call.command.has_trait(Traits::REPORTS_SHARD)
             }
             ItemKind::Read => !call.client.is_closed() || is_recorded,
             ItemKind::Write | ItemKind::BlockedWrite | ItemKind::BlockedRead => true,

@@ -4,6 +4,7 @@ use std::io;
 use std::rc::{Rc, Weak};
 
 use quoris_engine::scripting::{MEMORY_LIMIT_MAX, ScriptControl};
+use quoris_engine::spec::ScriptRole;
 use quoris_engine::{Args, Result};
 use quoris_resp::{Writer, encode_command};
 use quoris_shard_api::{
@@ -36,7 +37,7 @@ impl<F: Frontend> Service<F> {
         run: impl FnOnce(&mut Writer<'_>) -> Result,
     ) -> ScriptEnd<F> {
         let (scripts, frontend) = (&self.scripts, self.frontend());
-        let is_function = call.command.command.spec.name.starts_with("fcall");
+        let is_function = call.command.has_role(ScriptRole::RunsFunction);
         if is_function {
             encode_command(&mut scripts.function_request.borrow_mut(), call.args.from(0));
         }

@@ -6,7 +6,7 @@ use quoris_bus::ForwardedId;
 use quoris_engine::error::{DB_OUT_OF_RANGE, OUT_OF_MEMORY, REPLY_TOO_LARGE, SYNTAX};
 use quoris_engine::growth::{BUDGET_MIN, Estimate, MemoryGrowth};
 use quoris_engine::sessions::RequestId;
-use quoris_engine::spec::{Flags, Group, KeyAccess};
+use quoris_engine::spec::{Flags, Group, KeyAccess, Traits};
 use quoris_engine::transactions::{CommandList, PartCommand, request_id};
 use quoris_engine::{Command, Engine, ReadParams, Run};
 use quoris_resp::Writer;
@@ -209,7 +209,7 @@ impl<F: Frontend> Service<F> {
                 false
             });
             if derives_value(command) {
-                if command.spec.name.starts_with("restore") {
+                if command.spec.traits.has(Traits::DECOMPRESSES) {
                     bytes = bytes.saturating_mul(DECOMPRESSION_MAX);
                 }
                 let factor = if command.spec.group == Group::SortedSet { EXPANSION_MAX } else { 2 };
@@ -276,7 +276,7 @@ impl<F: Frontend> Service<F> {
                 return reply.error(SYNTAX.as_str());
             };
             seed = seed.wrapping_add(1);
-            let updates_access = !lock.no_touch || command.spec.name == "touch";
+            let updates_access = !lock.no_touch || command.spec.traits.has(Traits::ALWAYS_TOUCHES);
             let params = ReadParams { db, now_ms, expiry_cutoff_ms: 0, seed, updates_access };
             let start = reply.mark();
             let mut result = engine.read(params, command, args, &mut reply);

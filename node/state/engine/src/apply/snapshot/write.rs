@@ -19,6 +19,7 @@ use crate::apply::digest::DigestAccumulator;
 use crate::apply::engine::{Engine, Stamp};
 use crate::apply::sessions;
 use crate::command::propagation::ReplicationBuffer;
+use crate::command::spec::Traits;
 use crate::command::{Args, Command};
 use crate::keyspace::migration::{SlotSet, SlotState};
 use crate::keyspace::rdb::{
@@ -289,7 +290,7 @@ impl Engine {
     /// not start while a pre-image that does not fit still shares the elements.
     #[cold]
     pub(crate) fn reserve_for_rewrite(&mut self, db: u16, command: &Command, args: &Args<'_>) {
-        if command.spec.name != "lrem" {
+        if !command.spec.traits.has(Traits::REWRITES_COLLECTION) {
             return;
         }
         let (database, key) = (self.keyspace.database(db), self.keyspace.key(args.get(1)));

@@ -145,7 +145,7 @@ impl EntryApplier<'_> {
                 ReadParams { db, now_ms: 0, expiry_cutoff_ms: 0, seed, updates_access: false };
             let command = self.engine.resolve(&args);
             let result = match command.map(|it| (it, it.run)) {
-                Some((command, Run::Write(_))) => self.run(db, command, args, &mut reply),
+                Some((command, Run::Write(..))) => self.run(db, command, args, &mut reply),
                 Some((command, Run::Read(_))) => match self.read(params, command, args, &mut reply)
                 {
                     // The leader has more working memory, and may have another reply.

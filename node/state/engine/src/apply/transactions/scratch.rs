@@ -14,7 +14,7 @@ use crate::apply::engine::{Engine, ReadParams, Seeds, Stamp};
 use crate::apply::speculation::SpeculativeEntry;
 use crate::command::effects::{Effect, Interests};
 use crate::command::scripting::{Caller, ReadOnlyReason, ScriptCache, Sha};
-use crate::command::spec::Flags;
+use crate::command::spec::{Flags, ScriptRole};
 use crate::command::{Args, Command, Run};
 use crate::commands::copies::{self, STORE};
 use crate::commands::scripts::effects::PUBLISH;
@@ -120,6 +120,7 @@ impl Scratch {
     pub fn with_scripting<T>(
         &mut self,
         lender: &Engine,
+        command: &Command,
         args: &Args<'_>,
         run: impl FnOnce(&mut Self) -> T,
     ) -> T {
@@ -127,10 +128,13 @@ impl Scratch {
         own.is_for_copies = true;
         (own.hooks, own.control) = (lent.hooks.clone(), lent.control.clone());
         own.set_catalog(lent.catalog());
-        if is_function_call(args) {
+        if command.spec.script_role == Some(ScriptRole::RunsFunction) {
             own.functions = lent.functions.clone();
         }
-        let sha = script_sha(args);
+        let sha = match command.spec.script_role {
+            Some(ScriptRole::RunsSource) => Some(Sha::digest(&args[1])),
+            _ => Sha::parse(&args[1]),
+        };
         let cached = sha.and_then(|sha| lent.find_for_read(&sha));
         cached.into_iter().for_each(|script| own.cache.insert_pinned(script));
         lent.take_host().into_iter().for_each(|host| own.return_host(host));
@@ -200,20 +204,9 @@ impl Scratch {
 impl Engine {
     /// Whether a replica that lags could lack the script of a scripting command. Unlike a cached
     /// script, a function can have been replaced.
-    pub fn may_lack_script(&self, args: &Args<'_>) -> bool {
-        is_function_call(args)
+    pub fn may_lack_script(&self, command: &Command, args: &Args<'_>) -> bool {
+        command.spec.script_role == Some(ScriptRole::RunsFunction)
             || Sha::parse(&args[1]).is_some_and(|sha| self.scripting.find_for_read(&sha).is_none())
-    }
-}
-
-fn is_function_call(args: &Args<'_>) -> bool {
-    args.keyword(0).starts_with(b"fcall")
-}
-
-fn script_sha(args: &Args<'_>) -> Option<Sha> {
-    match &*args.keyword(0) {
-        b"eval" | b"eval_ro" => Some(Sha::digest(&args[1])),
-        _ => Sha::parse(&args[1]),
     }
 }
 

@@ -8,7 +8,7 @@ use quoris_resp::split_words;
 use super::*;
 use crate::command::spec::{Arg, Channels, Flags, Group, Spec, string};
 use crate::command::{Args, Command, Run};
-use crate::commands::FAMILIES;
+use crate::commands;
 
 /// Stand-ins for commands that the node declares.
 static NODE_COMMANDS: [Command; 4] = {
@@ -26,7 +26,7 @@ static NODE_COMMANDS: [Command; 4] = {
 };
 
 fn catalog() -> CommandCatalog {
-    let engine_commands = FAMILIES.iter().copied().flatten();
+    let engine_commands = commands::all();
     // Treat OBJECT as a container that also runs without a subcommand, like COMMAND.
     let runs_alone = |command: &Command| command.spec.name == "object";
     CommandCatalog::new(

@@ -411,7 +411,7 @@ impl WriteCx<'_> {
         if self.effects.replication.is_enabled() {
             return propagation::run(self, command, args, reply);
         }
-        let Run::Write(handler) = command.run else {
+        let Run::Write(_, handler) = command.run else {
             unreachable!("a log entry contains only write commands");
         };
         handler(self, args, reply)

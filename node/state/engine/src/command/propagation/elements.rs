@@ -15,16 +15,15 @@ use crate::types::{Hash, Set};
 pub(super) const ARGS_MAX: usize = 1000;
 
 /// `BLPOP`, `BZPOPMIN` and similar: the non-blocking pop on the key that was served.
-pub(super) fn blocking_pop(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn blocking_pop(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let Some((_, key)) = cx.effects.notes.touched.pop() else { return };
     let name = &args.get(0)[1..];
     cx.propagate(&[name, &key]);
 }
 
-/// `LMPOP`, `ZMPOP` and their blocking forms: a plain pop of as many elements as were taken.
-pub(super) fn multi_pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
-    let timeout_args = usize::from(args.keyword(0).starts_with(b"b"));
-    let Ok(pop_args) = MultiPopArgs::parse(args, 1 + timeout_args, |_| Ok(())) else { return };
+/// `LMPOP`, `ZMPOP`: a plain pop of as many elements as were taken.
+pub(crate) fn multi_pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
+    let Ok(pop_args) = MultiPopArgs::parse(args, 1, |_| Ok(())) else { return };
     let pop: &[u8] = match &*args.keyword(pop_args.keys.end) {
         b"left" => b"LPOP",
         b"right" => b"RPOP",
@@ -37,14 +36,19 @@ pub(super) fn multi_pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     cx.propagate(&[pop, key, itoa::Buffer::new().format(popped.len()).as_bytes()]);
 }
 
+/// `BLMPOP`, `BZMPOP`: the same, with the arguments after the timeout.
+pub(crate) fn blocking_multi_pop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
+    multi_pop(cx, &args.subrequest(1), reply);
+}
+
 /// `BLMOVE`, `BRPOPLPUSH`: the non-blocking equivalent.
-pub(super) fn blocking_move(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn blocking_move(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let command = core::iter::once(&args.get(0)[1..]).chain(args.range(1..args.len() - 1));
     cx.propagate(&command.collect::<Vec<_>>());
 }
 
 /// `LMOVEM`, `BLMOVEM`: a pop and a push in one transaction.
-pub(super) fn lmovem(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
+pub(crate) fn lmovem(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     let mut elements = bulk_strings(reply);
     let mut count = itoa::Buffer::new();
     let pop: &[u8] = if args.is_keyword(3, "left") { b"LPOP" } else { b"RPOP" };
@@ -57,19 +61,19 @@ pub(super) fn lmovem(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     propagate_chunked(cx, &[push, args.get(2)], &elements);
     if args.get(1) == args.get(2) {
         // The pop may have deleted the replica's key together with its TTL.
-        super::values::propagate_key_expiry(cx, args);
+        super::values::key_expiry(cx, args);
     }
     super::end_transaction(cx);
 }
 
 /// `SPOP`: an `SREM` of the selected members.
-pub(super) fn spop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
+pub(crate) fn spop(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     propagate_chunked(cx, &[b"SREM", args.get(1)], &bulk_strings(reply));
 }
 
 /// `ZREMRANGEBYLEX`: the removed ranks, because servers select different members if the scores
 /// differ.
-pub(super) fn zremrangebylex(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn zremrangebylex(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let ranks = cx.effects.notes.removed_ranks.clone();
     let (mut first, mut last) = (itoa::Buffer::new(), itoa::Buffer::new());
     let (first, last) = (first.format(ranks.start), last.format(ranks.end - 1));
@@ -78,7 +82,7 @@ pub(super) fn zremrangebylex(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 
 /// `ZREMRANGEBYSCORE`: normalizes the bounds, because servers differ in the number formats they
 /// accept.
-pub(super) fn zremrangebyscore(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn zremrangebyscore(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let normalize = |text: &[u8]| {
         let (sign, digits) = text.strip_prefix(b"(").map_or(("", text), |digits| ("(", digits));
         range_bound(digits).map(|score| [sign, &format_double(score)].concat().into_bytes())
@@ -89,25 +93,18 @@ pub(super) fn zremrangebyscore(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 }
 
 /// `HINCRBYFLOAT`: an `HSET` of the result, which avoids floating-point differences.
-pub(super) fn hincrbyfloat(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
+pub(crate) fn hincrbyfloat(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     if let [value] = bulk_strings(reply)[..] {
         cx.propagate(&[b"HSET", args.get(1), args.get(2), value]);
-        defer_field_ttls(cx, args, &[args.get(2)]);
+        restore_field_ttls(cx, args, &[args.get(2)]);
     }
 }
 
-/// Commands with a `FIELDS` clause: the resulting values and TTLs of those fields.
-pub(super) fn hash_field_command(cx: &mut WriteCx<'_>, args: &Args<'_>) {
-    let is_hsetex = args.is_keyword(0, "hsetex");
-    let fields = clause_names(args, "fields", if is_hsetex { 2 } else { 1 });
-    let (mut present, mut absent) = (Vec::new(), Vec::new());
+/// `HSETEX`: the resulting values and TTLs of its fields.
+pub(crate) fn hsetex(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+    let (present, absent) = present_and_absent_fields(cx, args, 2);
     let (key, now_ms) = (cx.key(args, 1), cx.now_ms());
-    let hash = cx.get::<Hash>(&key).ok().flatten().map(|hash| hash.at(now_ms));
-    for field in fields {
-        let is_present = hash.is_some_and(|hash| hash.contains(field));
-        if is_present { present.push(field) } else { absent.push(field) }
-    }
-    if is_hsetex && let Some(hash) = hash {
+    if let Some(hash) = cx.get::<Hash>(&key).ok().flatten().map(|hash| hash.at(now_ms)) {
         let values = present.iter().filter_map(|field| Some((*field, hash.get(field)?.to_vec())));
         let values: Vec<(&[u8], Vec<u8>)> = values.collect();
         let pairs: Vec<&[u8]> =
@@ -115,34 +112,62 @@ pub(super) fn hash_field_command(cx: &mut WriteCx<'_>, args: &Args<'_>) {
         propagate_chunked(cx, &[b"HSET", key.bytes], &pairs);
     }
     propagate_chunked(cx, &[b"HDEL", key.bytes], &absent);
-    if !args.is_keyword(0, "hgetdel") {
-        defer_field_ttls(cx, args, &present);
-    }
+    restore_field_ttls(cx, args, &present);
 }
 
-/// Commands with a `MEMBERS` clause. Redis replicas do not support member TTLs, so they keep a
-/// member until an `SREM` is propagated.
-pub(super) fn set_member_command(cx: &mut WriteCx<'_>, args: &Args<'_>) {
-    let (key, now_ms) = (cx.key(args, 1), cx.now_ms());
-    let set = cx.get::<Set>(&key).ok().flatten();
+/// `HGETDEL`: an `HDEL`.
+pub(crate) fn hgetdel(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+    let (_, absent) = present_and_absent_fields(cx, args, 1);
+    propagate_chunked(cx, &[b"HDEL", args.get(1)], &absent);
+}
+
+/// Commands that change the TTLs in a `FIELDS` clause: the resulting TTLs, or an `HDEL`.
+pub(crate) fn field_expiry(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+    let (present, absent) = present_and_absent_fields(cx, args, 1);
+    propagate_chunked(cx, &[b"HDEL", args.get(1)], &absent);
+    present.iter().for_each(|field| cx.defer_field_ttl(cx.db, args.get(1), field));
+}
+
+/// `SADDEX`: an `SADD`. Redis replicas do not support member TTLs, so they keep a member until an
+/// `SREM` is propagated.
+pub(crate) fn saddex(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+    let (present, absent) = present_and_absent_members(cx, args);
+    propagate_chunked(cx, &[b"SADD", args.get(1)], &present);
+    propagate_chunked(cx, &[b"SREM", args.get(1)], &absent);
+}
+
+/// Commands that change the TTLs in a `MEMBERS` clause: an `SREM` of the members that they removed.
+pub(crate) fn member_expiry(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+    let (_, absent) = present_and_absent_members(cx, args);
+    propagate_chunked(cx, &[b"SREM", args.get(1)], &absent);
+}
+
+fn present_and_absent_fields<'a>(
+    cx: &WriteCx<'_>,
+    args: &Args<'a>,
+    step: usize,
+) -> (Vec<&'a [u8]>, Vec<&'a [u8]>) {
+    let hash = cx.get::<Hash>(&cx.key(args, 1)).ok().flatten().map(|hash| hash.at(cx.now_ms()));
+    let is_present = |field: &&[u8]| hash.is_some_and(|hash| hash.contains(field));
+    clause_names(args, "fields", step).into_iter().partition(is_present)
+}
+
+fn present_and_absent_members<'a>(
+    cx: &WriteCx<'_>,
+    args: &Args<'a>,
+) -> (Vec<&'a [u8]>, Vec<&'a [u8]>) {
+    let (set, now_ms) = (cx.get::<Set>(&cx.key(args, 1)).ok().flatten(), cx.now_ms());
     let is_present = |member: &&[u8]| {
         set.is_some_and(|set| HasElementTtls::expire_time_ms(set, member, now_ms).is_some())
     };
-    let (present, absent): (Vec<&[u8]>, Vec<&[u8]>) =
-        clause_names(args, "members", 1).into_iter().partition(is_present);
-    if args.is_keyword(0, "saddex") {
-        propagate_chunked(cx, &[b"SADD", key.bytes], &present);
-    }
-    propagate_chunked(cx, &[b"SREM", key.bytes], &absent);
+    clause_names(args, "members", 1).into_iter().partition(is_present)
 }
 
-/// Schedules the TTLs of `fields` for propagation after the transaction.
-fn defer_field_ttls(cx: &mut WriteCx<'_>, args: &Args<'_>, fields: &[&[u8]]) {
-    let (db, key) = (cx.db, args.get(1));
-    let may_have_ttls = cx.get::<Hash>(&cx.key(args, 1)).ok().flatten().is_some_and(Hash::is_timed);
-    // `HSET` clears the TTL on the replica, so a hash without TTLs needs nothing more.
-    if may_have_ttls || !args.is_keyword(0, "hsetex") && !args.is_keyword(0, "hincrbyfloat") {
-        fields.iter().for_each(|field| cx.defer_field_ttl(db, key, field));
+/// Schedules the TTLs of `fields`, which an `HSET` has cleared on the replica, for propagation after
+/// the transaction.
+fn restore_field_ttls(cx: &mut WriteCx<'_>, args: &Args<'_>, fields: &[&[u8]]) {
+    if cx.get::<Hash>(&cx.key(args, 1)).ok().flatten().is_some_and(Hash::is_timed) {
+        fields.iter().for_each(|field| cx.defer_field_ttl(cx.db, args.get(1), field));
     }
 }
 

@@ -10,14 +10,14 @@ use crate::command::Args;
 use crate::command::context::WriteCx;
 
 /// `RENAME`, `RENAMENX`.
-pub(super) fn rename(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn rename(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     cx.effects.replication.propagate_verbatim(cx.db, args);
     let db = cx.db;
     move_field_ttls(cx, (db, args.get(1)), (db, args.get(2)), false);
 }
 
 /// `MOVE`. An expired key in the target database would make it fail, so a `DEL` precedes it.
-pub(super) fn move_key(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn move_key(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let (db, key) = (cx.db, args.get(1));
     let target_db = parse_db(args.get(2)).unwrap_or(db);
     cx.effects.replication.propagate(target_db, &[b"DEL", key]);
@@ -26,7 +26,7 @@ pub(super) fn move_key(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 }
 
 /// `COPY`. Always uses `REPLACE`, because the Redis replica may still hold an expired destination.
-pub(super) fn copy(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn copy(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let (db, from, to) = (cx.db, args.get(1), args.get(2));
     let option = (3..args.len()).rfind(|index| args.is_keyword(*index, "db"));
     let target_db = option.and_then(|index| parse_db(args.try_get(index + 1)?)).unwrap_or(db);
@@ -35,7 +35,7 @@ pub(super) fn copy(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     move_field_ttls(cx, (db, from), (target_db, to), true);
 }
 
-pub(super) fn swapdb(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn swapdb(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     cx.effects.replication.propagate_verbatim(cx.db, args);
     let (Some(first), Some(second)) = (parse_db(args.get(1)), parse_db(args.get(2))) else {
         return;

@@ -4,7 +4,7 @@
 //! The effect of a request can depend on the log entry's time and random seed and
 //! on expiration, so requests cannot simply be forwarded. While a [`ReplicationStream`] exists,
 //! every write goes through [`run`], which propagates its effect according to the command's
-//! [`Strategy`]:
+//! [`Propagation`]:
 //!
 //! * verbatim, if the command is deterministic given the same data;
 //! * rewritten, if it is random, depends on time, blocks, or is too new;
@@ -26,7 +26,6 @@ mod buffer;
 mod elements;
 mod key_moves;
 mod replication_stream;
-mod strategy;
 mod streams;
 mod values;
 
@@ -38,7 +37,6 @@ use quoris_resp::Writer;
 pub(crate) use self::buffer::BufferMark;
 pub use self::buffer::ReplicationBuffer;
 pub use self::replication_stream::{ReplicationStream, ResyncStatus};
-use self::strategy::Strategy;
 use crate::command::context::WriteCx;
 use crate::command::spec::{BeginSearch, FindKeys};
 use crate::command::{Args, Command, Run};
@@ -46,6 +44,49 @@ use crate::error::Result;
 use crate::keyspace::Key;
 use crate::types::Hash;
 use crate::types::stream::StreamId;
+
+/// The functions for [`Propagation::Rewritten`] and [`Propagation::FromReply`].
+pub(crate) mod rewrite {
+    pub(crate) use super::elements::*;
+    pub(crate) use super::key_moves::*;
+    pub(crate) use super::streams::*;
+    pub(crate) use super::values::key_expiry;
+}
+
+/// How a command that changed data is propagated to Redis replicas.
+#[derive(Clone, Copy, Debug)]
+pub enum Propagation {
+    /// As the full values of the modified keys. That suits commands that write a whole key anyway.
+    Values,
+    /// Unchanged, after deleting any of its keys that have expired. Redis 7.0 must have the command,
+    /// and its effect must depend on neither time nor randomness.
+    Verbatim,
+    /// Unchanged. Its effect does not depend on the previous values of its keys.
+    BlindWrite,
+    /// Unchanged, but after the enclosing transaction, because older servers reject it.
+    Deferred,
+    /// As other commands, which this function produces from the arguments.
+    Rewritten(fn(&mut WriteCx<'_>, &Args<'_>)),
+    /// As other commands, which this function produces from the arguments and the encoded reply.
+    FromReply(fn(&mut WriteCx<'_>, &Args<'_>, &[u8])),
+    /// As the complete set of function libraries.
+    Functions,
+    /// Not propagated, because it affects only the shard's own state.
+    Skip,
+    /// In one of the other forms, which this function selects.
+    ByArguments(fn(&Args<'_>) -> Propagation),
+}
+
+impl Propagation {
+    /// Returns whether expired keys must be deleted on the Redis replica before the command.
+    fn needs_expired_deleted(self) -> bool {
+        matches!(self, Self::Verbatim | Self::Deferred) || self.is_rewritten()
+    }
+
+    fn is_rewritten(self) -> bool {
+        matches!(self, Self::Rewritten(_) | Self::FromReply(_))
+    }
+}
 
 /// Details recorded during the current command that are needed to propagate it.
 #[derive(Debug, Default)]
@@ -76,42 +117,46 @@ pub(crate) fn run(
     args: Args<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    let Run::Write(handler) = command.run else {
+    let Run::Write(declared, handler) = command.run else {
         unreachable!("only write commands are propagated")
     };
     cx.effects.replication.allow_for_request(&args);
-    let strategy = Strategy::for_command(command, &args);
+    let strategy = match declared {
+        Propagation::ByArguments(select) => select(&args),
+        _ => declared,
+    };
     if strategy.needs_expired_deleted() {
         propagate_expired_keys(cx, command, &args);
     }
-    if matches!(strategy, Strategy::FromReply(_)) {
+    if matches!(strategy, Propagation::FromReply(_)) {
         // Every replica must propagate the same bytes, whatever the limit of its writer.
         reply.remove_limit();
     }
     let (changes_before, mark) = (cx.effects.changes, reply.mark());
     let notes = &mut cx.effects.notes;
     notes.touched.clear();
-    notes.wants_touched = matches!(strategy, Strategy::Values) || strategy.is_rewritten();
+    notes.wants_touched = matches!(strategy, Propagation::Values) || strategy.is_rewritten();
     notes.pending.clear();
     notes.trimmed.clear();
     notes.propagated_changes = 0;
     let result = handler(cx, args, reply);
-    if matches!(strategy, Strategy::Functions) && result.is_ok() {
+    if matches!(strategy, Propagation::Functions) && result.is_ok() {
         values::propagate_functions(cx);
     }
     if cx.effects.changes == changes_before + cx.effects.notes.propagated_changes {
         return result;
     }
     match strategy {
-        Strategy::Skip | Strategy::Functions => {}
+        Propagation::Skip | Propagation::Functions => {}
         _ if result.is_err() => values::propagate_modified(cx, command, &args),
-        Strategy::Verbatim | Strategy::BlindWrite => {
+        Propagation::Verbatim | Propagation::BlindWrite => {
             cx.effects.replication.propagate_verbatim(cx.db, &args)
         }
-        Strategy::Deferred => cx.effects.replication.propagate_deferred(cx.db, args.from(0)),
-        Strategy::Values => values::propagate_modified(cx, command, &args),
-        Strategy::Rewritten(rewrite) => rewrite(cx, &args),
-        Strategy::FromReply(rewrite) => rewrite(cx, &args, reply.written(mark)),
+        Propagation::Deferred => cx.effects.replication.propagate_deferred(cx.db, args.from(0)),
+        Propagation::Values => values::propagate_modified(cx, command, &args),
+        Propagation::Rewritten(rewrite) => rewrite(cx, &args),
+        Propagation::FromReply(rewrite) => rewrite(cx, &args, reply.written(mark)),
+        Propagation::ByArguments(_) => unreachable!("the arguments select one of the other forms"),
     }
     if !cx.effects.replication.is_in_transaction() {
         flush_deferred(cx);
@@ -173,7 +218,7 @@ fn propagate_del_if_expired(cx: &mut WriteCx<'_>, key: &Key<'_>) {
 
 impl WriteCx<'_> {
     /// Appends a command for the selected database to the replication stream.
-    fn propagate(&mut self, args: &[&[u8]]) {
+    pub(crate) fn propagate(&mut self, args: &[&[u8]]) {
         self.effects.replication.propagate(self.db, args);
     }
 

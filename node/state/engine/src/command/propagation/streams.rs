@@ -19,7 +19,7 @@ use crate::types::stream::{ReferencePolicy, StreamId};
 const FULL_VALUE_LEN_MAX: u64 = 100;
 
 /// `XADD`: uses the generated ID, and the resulting length as an exact `MAXLEN`.
-pub(super) fn xadd(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
+pub(crate) fn xadd(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     let ids = bulk_strings(reply);
     let (&[id], false) = (&ids[..], cx.effects.notes.touched.is_empty()) else {
         // An idempotent duplicate added nothing.
@@ -51,7 +51,7 @@ pub(super) fn xadd(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
 }
 
 /// `XTRIM`: trims to the exact resulting length.
-pub(super) fn xtrim(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn xtrim(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let key = cx.key(args, 1);
     let (stream_length, mut len_digits) = (stream_len(cx, &key), itoa::Buffer::new());
     let trimmed = core::mem::take(&mut cx.effects.notes.trimmed);
@@ -99,7 +99,7 @@ fn stream_len(cx: &WriteCx<'_>, key: &Key<'_>) -> u64 {
 
 /// `XGROUP CREATE` and `SETID`: uses the stored `ENTRIESREAD` value, because not every server
 /// clamps it.
-pub(super) fn xgroup_position(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn xgroup_position(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let mut command: Vec<&[u8]> = args.from(0).collect();
     let (key, mut number) = (cx.key(args, 2), itoa::Buffer::new());
     if let Some(index) = args.find_keyword(5, "entriesread")
@@ -114,7 +114,7 @@ pub(super) fn xgroup_position(cx: &mut WriteCx<'_>, args: &Args<'_>) {
 
 /// `XREADGROUP`, `XCLAIM`, `XAUTOCLAIM`: propagates the resulting owner, delivery time and count of
 /// each entry, and the group's position.
-pub(super) fn pending_deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn pending_deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let reader = parse_stream_read(args).and_then(|request| request.group);
     let consumer = reader.map_or(args.get(3), |(_, consumer)| consumer);
     let (db, pending_notes) = (cx.db, core::mem::take(&mut cx.effects.notes.pending));
@@ -164,9 +164,16 @@ pub(super) fn pending_deliveries(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     }
 }
 
-/// `XDELEX`, `XACKDEL`: `XACK` for entries that are no longer pending, `XDEL` for deleted ones.
-pub(super) fn entry_deletions(cx: &mut WriteCx<'_>, args: &Args<'_>) {
-    let first_option = if args.is_keyword(0, "xackdel") { 3 } else { 2 };
+pub(crate) fn xdelex(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+    entry_deletions(cx, args, 2);
+}
+
+pub(crate) fn xackdel(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+    entry_deletions(cx, args, 3);
+}
+
+/// `XACK` for entries that are no longer pending, `XDEL` for deleted ones.
+fn entry_deletions(cx: &mut WriteCx<'_>, args: &Args<'_>, first_option: usize) {
     let Ok((_, ids)) = parse_deletion_options(args, first_option) else { return };
     let ids = args.range(ids).filter_map(|text| Some((text, parse_entry_id(text)?)));
     let ids: Vec<(&[u8], StreamId)> = ids.collect();

@@ -66,7 +66,7 @@ pub(super) fn propagate_functions(cx: &mut WriteCx<'_>) {
 }
 
 /// Propagates the expiration time of the command's first key.
-pub(super) fn propagate_key_expiry(cx: &mut WriteCx<'_>, args: &Args<'_>) {
+pub(crate) fn key_expiry(cx: &mut WriteCx<'_>, args: &Args<'_>) {
     let key = cx.key(args, 1);
     let Some(entry) = cx.entry(&key) else {
         return cx.propagate(&[b"DEL", key.bytes]);

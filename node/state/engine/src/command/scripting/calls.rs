@@ -42,6 +42,9 @@ pub(crate) trait Backend {
 
     fn next_random(&mut self) -> u64;
 
+    /// The version of the newest commands that the script may call.
+    fn engine_version(&self) -> u32;
+
     /// Returns the error for write commands, if they are not allowed.
     fn write_rejection(&self) -> Option<CommandError>;
 
@@ -152,7 +155,7 @@ impl<W: Backend> Dispatcher<W> {
                 _ => Ok(CallTarget::Emulated(emulated)),
             };
         }
-        let found = rules::resolve_call(cx.table, cx.settings, args)?;
+        let found = rules::resolve_call(cx, self.backend.engine_version(), args)?;
         check_permissions()?;
         let Some(command) = found else { return Ok(CallTarget::Node) };
         if command.is_write()
@@ -172,7 +175,7 @@ impl<W: Backend> Dispatcher<W> {
         reply: &mut Writer<'_>,
     ) -> Result {
         match command.run {
-            Run::Write(_) => self.backend.write(self.db, command, args, reply),
+            Run::Write(..) => self.backend.write(self.db, command, args, reply),
             Run::Read(handler) => {
                 self.backend.track_read(command, &args);
                 let seed = self.backend.next_random();
@@ -258,6 +261,10 @@ impl Backend for &ReadCx<'_> {
 
     fn next_random(&mut self) -> u64 {
         self.rng.borrow_mut().next_u64()
+    }
+
+    fn engine_version(&self) -> u32 {
+        self.version
     }
 
     fn write_rejection(&self) -> Option<CommandError> {

@@ -44,7 +44,8 @@ pub use shebang::ScriptFlags;
 use crate::command::Args;
 use crate::command::acl::CommandCatalog;
 use crate::command::functions::Functions;
-use crate::commands::FAMILIES;
+use crate::command::spec::ScriptRole;
+use crate::commands;
 use crate::error::{CommandError, Result};
 
 /// A script, a function library, or one function of a library.
@@ -277,9 +278,8 @@ impl Scripting {
 
     /// Returns the command catalog, which defaults to the engine's own commands.
     pub(crate) fn catalog(&self) -> Rc<CommandCatalog> {
-        let engine_catalog = || {
-            CommandCatalog::new(FAMILIES.iter().copied().flatten().map(|command| (command, false)))
-        };
+        let engine_catalog =
+            || CommandCatalog::new(commands::all().map(|command| (command, false)));
         self.catalog.get_or_init(|| Rc::new(engine_catalog())).clone()
     }
 
@@ -313,18 +313,18 @@ impl Scripting {
         self.cache.get(sha).or_else(|| self.local_cache.borrow().get(sha))
     }
 
-    /// Returns whether `target`, the script or function that `command` runs, declares `no-writes`.
-    pub(crate) fn declares_no_writes(&self, command: &str, target: &[u8]) -> bool {
-        (command != "evalsha" || self.may_have_no_writes_script())
-            && self.flags_of(command, target).is_some_and(|it| it.has(ScriptFlags::NO_WRITES))
+    /// Returns whether `target`, the script or function that a command runs, declares `no-writes`.
+    pub(crate) fn declares_no_writes(&self, role: ScriptRole, target: &[u8]) -> bool {
+        (role != ScriptRole::RunsDigest || self.may_have_no_writes_script())
+            && self.flags_of(role, target).is_some_and(|it| it.has(ScriptFlags::NO_WRITES))
     }
 
-    /// The flags of `target`, if it exists and `command` may run it as a write.
-    pub(crate) fn flags_of(&self, command: &str, target: &[u8]) -> Option<ScriptFlags> {
-        match command {
-            "eval" => shebang::parse(target).ok().map(|(flags, _)| flags),
-            "evalsha" => Some(self.find_for_read(&Sha::parse(target)?)?.flags),
-            "fcall" => self.functions.find(target).map(|function| function.flags),
+    /// The flags of `target`, if it exists and a command with this role runs it.
+    pub(crate) fn flags_of(&self, role: ScriptRole, target: &[u8]) -> Option<ScriptFlags> {
+        match role {
+            ScriptRole::RunsSource => shebang::parse(target).ok().map(|(flags, _)| flags),
+            ScriptRole::RunsDigest => Some(self.find_for_read(&Sha::parse(target)?)?.flags),
+            ScriptRole::RunsFunction => self.functions.find(target).map(|function| function.flags),
             _ => None,
         }
     }

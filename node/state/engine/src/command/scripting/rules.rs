@@ -10,11 +10,10 @@ use quoris_types::colocation::PREFIX_BYTES_MAX;
 
 use super::ScriptHooks;
 use crate::command::context::ReadCx;
-use crate::command::spec::Flags;
-use crate::command::{Args, Command, CommandTable, Run, find_subcommand};
+use crate::command::spec::{Arg, ArgKind, Flags, Traits};
+use crate::command::{Args, Command, Run, find_subcommand};
 use crate::commands::check_sort_pattern_slots;
 use crate::error::{CommandError, RULE_CHANGING, Result};
-use crate::settings::Settings;
 
 use self::rejections::{NOT_ALLOWED, UNKNOWN_COMMAND, WRONG_ARITY};
 
@@ -49,59 +48,18 @@ pub(crate) const READ_ONLY_REPLICA: CommandError =
 pub const NO_REPLICAS: CommandError =
     CommandError::fixed("NOREPLICAS Not enough good replicas to write.");
 
-/// Node commands that scripts may call.
-const ALLOWED_NODE_COMMANDS: &[&str] =
-    &["cluster", "command", "info", "lastsave", "lolwut", "memory", "pubsub", "slowlog"];
-
-/// Node commands that scripts may not call, except for their `HELP` subcommands.
-const DENIED_NODE_COMMANDS: &[&str] = &[
-    "acl",
-    "auth",
-    "bgrewriteaof",
-    "bgsave",
-    "client",
-    "config",
-    "debug",
-    "discard",
-    "exec",
-    "failover",
-    "hello",
-    "latency",
-    "migrate",
-    "module",
-    "monitor",
-    "multi",
-    "psubscribe",
-    "psync",
-    "punsubscribe",
-    "quit",
-    "replconf",
-    "replicaof",
-    "reset",
-    "role",
-    "save",
-    "shutdown",
-    "slaveof",
-    "ssubscribe",
-    "subscribe",
-    "sunsubscribe",
-    "sync",
-    "unsubscribe",
-    "unwatch",
-    "watch",
-];
-
 /// Resolves a script's call to an engine command, or to `None` if the node must execute it.
 ///
 /// # Errors
-/// Returns Redis's error for an unknown or denied command, or a wrong number of arguments.
+/// Returns Redis's error for an unknown or denied command, or a wrong number of arguments. Fails
+/// too if the command is newer than `engine_version`.
 pub(super) fn resolve_call(
-    table: &CommandTable,
-    settings: &Settings,
+    cx: &ReadCx<'_>,
+    engine_version: u32,
     args: &Args<'_>,
 ) -> Result<Option<&'static Command>> {
-    let Some((_, command)) = table.find(&args[0]) else {
-        return resolve_node_command(settings, args);
+    let Some((_, command)) = cx.table.find(&args[0]) else {
+        return check_node_command(cx, args).map(|()| None);
     };
     let command = match command.run {
         Run::Container(subcommands) => {
@@ -110,35 +68,32 @@ pub(super) fn resolve_call(
         }
         _ => command,
     };
-    let flags = command.spec.flags;
-    if flags.has(Flags::INTERNAL) {
+    if command.spec.flags.has(Flags::INTERNAL) {
         return Err(UNKNOWN_COMMAND);
     }
     if !command.spec.accepts(args.len()) {
         return Err(WRONG_ARITY);
     }
-    if flags.has(Flags::NOSCRIPT) && !settings.allow_denied_script_commands
+    if is_denied(cx, command)
         || matches!(command.run, Run::Node | Run::Container(_) | Run::Script(_))
     {
         return Err(NOT_ALLOWED);
     }
+    command.check_version(engine_version)?;
     Ok(Some(command))
 }
 
-fn resolve_node_command(settings: &Settings, args: &Args<'_>) -> Result<Option<&'static Command>> {
-    let is_in = |names: &[&str]| names.iter().any(|name| args.is_keyword(0, name));
-    let asks_for_help = || args.is_keyword(1, "help");
-    if is_in(ALLOWED_NODE_COMMANDS) {
-        Ok(None)
-    } else if is_in(DENIED_NODE_COMMANDS) {
-        if settings.allow_denied_script_commands || asks_for_help() {
-            Ok(None)
-        } else {
-            Err(NOT_ALLOWED)
-        }
-    } else {
-        Err(UNKNOWN_COMMAND)
-    }
+/// The node checks the arity, and reports an unknown subcommand.
+fn check_node_command(cx: &ReadCx<'_>, args: &Args<'_>) -> Result {
+    let catalog = cx.scripting.catalog();
+    catalog.table().find(&args[0]).ok_or(UNKNOWN_COMMAND)?;
+    let entry = catalog.find(args).map(|(number, _)| catalog.entries()[usize::from(number)]);
+    if entry.is_some_and(|entry| is_denied(cx, entry.command)) { Err(NOT_ALLOWED) } else { Ok(()) }
+}
+
+fn is_denied(cx: &ReadCx<'_>, Command { spec, .. }: &Command) -> bool {
+    (spec.flags.has(Flags::NOSCRIPT) || spec.traits.has(Traits::NOT_IN_SCRIPTS))
+        && !cx.settings.allow_denied_script_commands
 }
 
 /// Restricts a script to the slot of its declared keys.
@@ -268,9 +223,11 @@ impl SlotRestriction {
         }
         // A cluster client expects a command without keys to cover only this shard.
         self.standalone.as_ref()?;
-        let (slot, key): (_, &[u8]) = match command.spec.name {
+        let (slot, key): (_, &[u8]) = match command.spec.args {
             // A prefix has no wildcards, so its rule covers every match.
-            "keys" => (colocation.colocated_slot(cx.db, args.get(1)), args.get(1)),
+            [Arg { kind: ArgKind::Pattern, .. }] if command.spec.concerns_database() => {
+                (colocation.colocated_slot(cx.db, args.get(1)), args.get(1))
+            }
             _ if command.spec.concerns_database() => (colocation.database_slot(cx.db), b""),
             _ if command.spec.concerns_several_databases() => (None, b""),
             _ => return None,

@@ -1,7 +1,7 @@
 //! Command flags, ACL categories, and the command groups of `COMMAND DOCS`.
 
 macro_rules! bit_set {
-    ($(#[$doc:meta])* $name:ident: $repr:ty { $($(#[$item_doc:meta])* $item:ident = $bit:literal => $text:literal;)* }) => {
+    ($(#[$doc:meta])* $name:ident: $repr:ty { $($(#[$item_doc:meta])* $item:ident = $bit:literal;)* }) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub struct $name($repr);
@@ -22,7 +22,16 @@ macro_rules! bit_set {
             pub const fn has(self, other: $name) -> bool {
                 self.0 & other.0 == other.0
             }
+        }
+    };
+}
+pub(super) use bit_set;
 
+macro_rules! named_bit_set {
+    ($(#[$doc:meta])* $name:ident: $repr:ty { $($(#[$item_doc:meta])* $item:ident = $bit:literal => $text:literal;)* }) => {
+        bit_set! { $(#[$doc])* $name: $repr { $($(#[$item_doc])* $item = $bit;)* } }
+
+        impl $name {
             /// The names of the members, as Redis prints them.
             pub fn names(self) -> impl Iterator<Item = &'static str> {
                 const NAMED_FLAGS: &[($name, &str)] = &[$(($name::$item, $text)),*];
@@ -37,7 +46,7 @@ macro_rules! bit_set {
     };
 }
 
-bit_set! {
+named_bit_set! {
     /// Command flags, as in `COMMAND INFO`. `write` and `readonly` are not included, because they
     /// derive from the kind of handler. Flags are printed in the order of declaration, whatever
     /// their bit numbers.
@@ -83,7 +92,7 @@ bit_set! {
     }
 }
 
-bit_set! {
+named_bit_set! {
     /// ACL categories.
     Categories: u32 {
         KEYSPACE = 0 => "keyspace";

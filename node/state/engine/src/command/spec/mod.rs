@@ -2,12 +2,15 @@
 //!
 //! A [`Spec`] lists a command's arguments in order. Arity, key positions, ACL categories,
 //! `COMMAND`, `COMMAND DOCS`, slot routing and the manual are all derived from it, mostly at
-//! compile time.
+//! compile time. All behavior that differs between commands follows from the declaration, never
+//! from the name.
 
 mod argument;
 mod channels;
 mod flags;
 mod keys;
+mod sharding;
+mod traits;
 
 pub use argument::{
     Arg, ArgKind, block, double, integer, key, one_of, pattern, string, token, unix_time,
@@ -15,9 +18,11 @@ pub use argument::{
 pub use channels::Channels;
 pub use flags::{Categories, Flags, Group};
 pub use keys::{BeginSearch, FindKeys, KeyAccess, KeySpec, KeysError, KeywordOption};
+pub use sharding::{AcrossShards, DataScope, Inspection, KeyMerge, ShardMerge};
+pub use traits::{ScriptRole, Traits};
 
-use crate::command::Args;
 use crate::command::growth::MemoryGrowth;
+use crate::command::{Args, Command};
 
 /// The declaration of a command or subcommand.
 #[derive(Clone, Copy, Debug)]
@@ -34,13 +39,28 @@ pub struct Spec {
     /// Its arguments in order, without the name.
     pub args: &'static [Arg],
     pub flags: Flags,
+    pub traits: Traits,
     /// ACL categories beyond those that derive from group and flags.
     pub categories: Categories,
     /// Where its keys are; derived from `args` unless given by [`Spec::keys`].
     pub key_specs: KeySpecs,
     /// Finds the keys that the command reads but that `key_specs` cannot describe. They need read
     /// permission, and do not route the command.
-    pub unlisted_keys: Option<KeyFinder>,
+    pub unlisted_keys: Option<ArgFinder>,
+    /// Returns the access to its keys, if a request needs less than `key_specs` declare.
+    pub narrow_access: Option<fn(&Args<'_>) -> Option<KeyAccess>>,
+    /// Returns the index of the argument that names another database for its last key.
+    pub target_database: Option<fn(&Args<'_>) -> Option<usize>>,
+    /// Required of a data command that can have several keys.
+    pub across_shards: Option<AcrossShards>,
+    /// Required of a data command without keys.
+    pub scope: Option<DataScope>,
+    /// Finds the arguments that `MONITOR` and the command logs must not show.
+    pub secrets: Option<ArgFinder>,
+    pub script_role: Option<ScriptRole>,
+    /// The read that replaces this scripting command when the script never writes, or when the node
+    /// is not its shard's leader.
+    pub read_variant: Option<&'static Command>,
     /// Which arguments are Pub/Sub channels.
     pub channels: Channels,
     /// Number of arguments including the name; negative if that is a minimum.
@@ -49,7 +69,7 @@ pub struct Spec {
     ///
     /// Source: <https://redis.io/docs/latest/develop/reference/command-tips/>.
     pub tips: &'static [&'static str],
-    /// The engine version that introduced this write command, or 0. It must not be proposed
+    /// The engine version that introduced this command, or 0. It must not be proposed
     /// earlier, because a replica stops on an unknown command. See [`crate::version`].
     pub min_engine_version: u32,
     /// One sentence on how the command differs from Redis, or empty.
@@ -80,23 +100,13 @@ pub enum ReplySize {
     CountOption,
 }
 
-/// Returns the argument indexes of keys in a request, which may be malformed.
-pub type KeyFinder = fn(&Args<'_>) -> alloc::vec::Vec<usize>;
+/// Returns argument indexes of a request, which may be malformed.
+pub type ArgFinder = fn(&Args<'_>) -> alloc::vec::Vec<usize>;
 
 /// The key specifications of one command: at most three.
 pub type KeySpecs = [Option<KeySpec>; 3];
 
 impl Spec {
-    /// Whether the command reads or changes all keys of the selected database.
-    pub fn concerns_database(&self) -> bool {
-        matches!(self.name, "dbsize" | "flushdb" | "keys" | "randomkey" | "scan")
-    }
-
-    /// Whether the command changes all keys of more than one database.
-    pub fn concerns_several_databases(&self) -> bool {
-        matches!(self.name, "flushall" | "swapdb")
-    }
-
     /// A declaration without arguments or flags.
     pub const fn new(
         name: &'static str,
@@ -112,9 +122,17 @@ impl Spec {
             complexity: "O(1)",
             args: &[],
             flags: Flags::NONE,
+            traits: Traits::NONE,
             categories: Categories::NONE,
             key_specs: [None; 3],
             unlisted_keys: None,
+            narrow_access: None,
+            target_database: None,
+            across_shards: None,
+            scope: None,
+            secrets: None,
+            script_role: None,
+            read_variant: None,
             channels: Channels::None,
             arity: 1,
             tips: &[],
@@ -164,7 +182,7 @@ impl Spec {
 
     /// Declares keys that only ACL checks need.
     #[must_use]
-    pub const fn unlisted_keys(mut self, find: KeyFinder) -> Spec {
+    pub const fn unlisted_keys(mut self, find: ArgFinder) -> Spec {
         self.unlisted_keys = Some(find);
         self
     }
@@ -173,6 +191,48 @@ impl Spec {
     #[must_use]
     pub const fn keys(mut self, specs: KeySpecs) -> Spec {
         self.key_specs = specs;
+        self
+    }
+
+    #[must_use]
+    pub const fn narrow_access(mut self, access: fn(&Args<'_>) -> Option<KeyAccess>) -> Spec {
+        self.narrow_access = Some(access);
+        self
+    }
+
+    #[must_use]
+    pub const fn target_database(mut self, find: fn(&Args<'_>) -> Option<usize>) -> Spec {
+        self.target_database = Some(find);
+        self
+    }
+
+    #[must_use]
+    pub const fn across_shards(mut self, method: AcrossShards) -> Spec {
+        self.across_shards = Some(method);
+        self
+    }
+
+    #[must_use]
+    pub const fn scope(mut self, scope: DataScope) -> Spec {
+        self.scope = Some(scope);
+        self
+    }
+
+    #[must_use]
+    pub const fn secrets(mut self, find: ArgFinder) -> Spec {
+        self.secrets = Some(find);
+        self
+    }
+
+    #[must_use]
+    pub const fn script_role(mut self, role: ScriptRole) -> Spec {
+        self.script_role = Some(role);
+        self
+    }
+
+    #[must_use]
+    pub const fn read_variant(mut self, command: &'static Command) -> Spec {
+        self.read_variant = Some(command);
         self
     }
 
@@ -186,6 +246,13 @@ impl Spec {
     #[must_use]
     pub const fn flags(mut self, flags: Flags) -> Spec {
         self.flags = flags;
+        self
+    }
+
+    /// Adds to the traits.
+    #[must_use]
+    pub const fn traits(mut self, traits: Traits) -> Spec {
+        self.traits = self.traits.or(traits);
         self
     }
 

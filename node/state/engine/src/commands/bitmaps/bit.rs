@@ -6,15 +6,17 @@ use super::parse_bit_offset;
 use crate::command::context::{ReadCx, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
-use crate::command::options;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::error::{CommandError, Result};
 use crate::keyspace::StringRef;
 use crate::settings::Settings;
 
+pub(super) const COMMANDS: &[Command] = &[SETBIT, GETBIT];
+
 /// SETBIT key offset value
-pub(super) const SETBIT: Command = Command {
+const SETBIT: Command = Command {
     spec: Spec::new(
         "setbit",
         Group::Bitmap,
@@ -24,11 +26,11 @@ pub(super) const SETBIT: Command = Command {
     .args(&[key("key").access(KeyAccess::UPDATE), integer("offset"), integer("value")])
     .flags(Flags::DENYOOM)
     .growth(MemoryGrowth::ExtendsString(setbit_required_len)),
-    run: Run::Write(setbit),
+    run: Run::Write(Propagation::Verbatim, setbit),
 };
 
 /// GETBIT key offset
-pub(super) const GETBIT: Command = Command {
+const GETBIT: Command = Command {
     spec: Spec::new("getbit", Group::Bitmap, "2.2.0", "Returns a bit of a string.")
         .args(&[key("key"), integer("offset")])
         .flags(Flags::FAST),

@@ -13,14 +13,16 @@ use crate::command::options::{self, Keyword};
 use crate::command::spec::{
     Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::StringRef;
 use crate::settings::Settings;
 
+pub(super) const COMMANDS: &[Command] = &[BITFIELD, BITFIELD_RO];
+
 /// `BITFIELD key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL] SET encoding offset value |
 /// INCRBY encoding offset increment …]`
-pub(super) const BITFIELD: Command = Command {
+const BITFIELD: Command = Command {
     spec: Spec::new(
         "bitfield",
         Group::Bitmap,
@@ -66,12 +68,13 @@ pub(super) const BITFIELD: Command = Command {
     ])
     .complexity("O(1) for each subcommand")
     .flags(Flags::DENYOOM)
-    .growth(MemoryGrowth::ExtendsString(bitfield_required_len)),
-    run: Run::Write(bitfield),
+    .growth(MemoryGrowth::ExtendsString(bitfield_required_len))
+    .narrow_access(bitfield_access),
+    run: Run::Write(Propagation::Verbatim, bitfield),
 };
 
 /// `BITFIELD_RO` key [GET encoding offset …]
-pub(super) const BITFIELD_RO: Command = Command {
+const BITFIELD_RO: Command = Command {
     spec: Spec::new(
         "bitfield_ro",
         Group::Bitmap,
@@ -104,6 +107,11 @@ struct Subcommand {
     field: Field,
     /// `None` for `GET`.
     change: Option<(Change, Overflow)>,
+}
+
+fn bitfield_access(args: &Args<'_>) -> Option<KeyAccess> {
+    let has_option = |name| args.find_keyword(2, name).is_some();
+    (!has_option("set") && !has_option("incrby")).then_some(KeyAccess::READ)
 }
 
 fn bitfield(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

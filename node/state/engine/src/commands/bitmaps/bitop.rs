@@ -8,13 +8,15 @@ use super::bitwise::{BitopAccumulator, Operation};
 use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, one_of, token};
-use crate::command::{Args, Command, Run};
+use crate::command::spec::{AcrossShards, Flags, Group, KeyAccess, Spec, key, one_of, token};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::{StringRef, StringValue, Value};
 
+pub(super) const COMMANDS: &[Command] = &[BITOP];
+
 /// `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key …]`
-pub(super) const BITOP: Command = Command {
+const BITOP: Command = Command {
     spec: Spec::new(
         "bitop",
         Group::Bitmap,
@@ -40,8 +42,9 @@ pub(super) const BITOP: Command = Command {
     ])
     .complexity("O(N)")
     .flags(Flags::DENYOOM)
-    .growth(MemoryGrowth::CopiesSource),
-    run: Run::Write(bitop),
+    .growth(MemoryGrowth::CopiesSource)
+    .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::Values, bitop),
 };
 
 const NOT_NEEDS_ONE_SOURCE: CommandError =

@@ -11,6 +11,8 @@ use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::StringRef;
 
+pub(super) const COMMANDS: &[Command] = &[BITCOUNT, BITPOS];
+
 const UNIT: Arg = one_of("unit", &[token("byte", "BYTE"), token("bit", "BIT")]).optional();
 const END: Arg = block("end-unit-block", &[integer("end"), UNIT]).optional();
 const RANGE: Arg = block("range", &[integer("start"), END]).optional();
@@ -18,7 +20,7 @@ const RANGE: Arg = block("range", &[integer("start"), END]).optional();
 /// `BITCOUNT key [start [end [BYTE | BIT]]]`
 ///
 /// As in Valkey 8.1, `end` is optional.
-pub(super) const BITCOUNT: Command = Command {
+const BITCOUNT: Command = Command {
     spec: Spec::new("bitcount", Group::Bitmap, "2.6.0", "Counts the set bits of a string.")
         .args(&[key("key"), RANGE])
         .redis_difference("`end` is optional, as in Valkey 8.1.")
@@ -27,7 +29,7 @@ pub(super) const BITCOUNT: Command = Command {
 };
 
 /// `BITPOS key bit [start [end [BYTE | BIT]]]`
-pub(super) const BITPOS: Command = Command {
+const BITPOS: Command = Command {
     spec: Spec::new(
         "bitpos",
         Group::Bitmap,

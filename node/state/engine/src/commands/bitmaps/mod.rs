@@ -13,15 +13,8 @@ use crate::command::Command;
 use crate::error::{CommandError, Result};
 use crate::settings::Settings;
 
-pub(super) const COMMANDS: &[Command] = &[
-    bit::GETBIT,
-    bit::SETBIT,
-    bitop::BITOP,
-    count::BITCOUNT,
-    count::BITPOS,
-    bitfield_commands::BITFIELD,
-    bitfield_commands::BITFIELD_RO,
-];
+pub(super) const FILES: &[&[Command]] =
+    &[bit::COMMANDS, bitfield_commands::COMMANDS, bitop::COMMANDS, count::COMMANDS];
 
 const INVALID_BIT_OFFSET: CommandError =
     CommandError::fixed("ERR bit offset is not an integer or out of range");

@@ -8,10 +8,12 @@ use crate::command::context::{ReadCx, ScriptCx};
 use crate::command::functions::Functions;
 use crate::command::growth::MemoryGrowth;
 use crate::command::scripting::{Script, ScriptParams};
-use crate::command::spec::{Arg, Group, Spec, integer, key, string};
+use crate::command::spec::{AcrossShards, Arg, Group, ScriptRole, Spec, integer, key, string};
 use crate::command::{Args, Command, Run};
 use crate::commands::scripts::eval::{FLAGS, run_as_read, run_as_write};
 use crate::error::{CommandError, Result};
+
+pub(super) const COMMANDS: &[Command] = &[FCALL, FCALL_RO];
 
 const ARGS: &[Arg] = &[
     string("function"),
@@ -23,23 +25,28 @@ const ARGS: &[Arg] = &[
 const LOCAL_STATE_NOTE: &str = "A library's local variables belong to one node, and are reset by a failover, a restart, or when all libraries together exceed the script memory limit.";
 
 /// `FCALL function numkeys [key ...] [arg ...]`
-pub(super) const FCALL: Command = Command {
+const FCALL: Command = Command {
     spec: Spec::new("fcall", Group::Scripting, "7.0.0", "Calls a function.")
         .args(ARGS)
         .complexity("Depends on the function that is executed.")
         .flags(FLAGS)
         .redis_difference(LOCAL_STATE_NOTE)
-        .growth(MemoryGrowth::Unknown),
+        .growth(MemoryGrowth::Unknown)
+        .across_shards(AcrossShards::Copy)
+        .script_role(ScriptRole::RunsFunction)
+        .read_variant(&FCALL_RO),
     run: Run::Script(fcall),
 };
 
 /// `FCALL_RO` function numkeys [key ...] [arg ...]
-pub(in crate::commands) const FCALL_RO: Command = Command {
+const FCALL_RO: Command = Command {
     spec: Spec::new("fcall_ro", Group::Scripting, "7.0.0", "Calls a read-only function.")
         .args(ARGS)
         .complexity("Depends on the function that is executed.")
         .flags(FLAGS)
-        .redis_difference(LOCAL_STATE_NOTE),
+        .redis_difference(LOCAL_STATE_NOTE)
+        .across_shards(AcrossShards::Copy)
+        .script_role(ScriptRole::RunsFunction),
     run: Run::Read(fcall_ro),
 };
 

@@ -5,16 +5,20 @@ use quoris_resp::Writer;
 use crate::command::context::{ReadCx, ScriptCx, WriteCx};
 use crate::command::functions::{Change, Library, Manifest, ManifestBuilder};
 use crate::command::growth::MemoryGrowth;
-use crate::command::spec::{Categories, Flags, Group, Spec, one_of, string, token};
-use crate::command::{Args, Command, Run};
+use crate::command::spec::{
+    Categories, DataScope, Flags, Group, ScriptRole, Spec, one_of, string, token,
+};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::scripts::script::kill;
 use crate::commands::{FLUSH_MODE, help};
 use crate::error::{CommandError, Result};
 use crate::keyspace::rdb::dump_functions;
 use quoris_resp::glob::{Case, matches};
 
+pub(super) const COMMANDS: &[Command] = &[FUNCTION, APPLY_CHANGE];
+
 /// FUNCTION subcommand
-pub(super) const FUNCTION: Command = Command {
+const FUNCTION: Command = Command {
     spec: Spec::new("function", Group::Scripting, "7.0.0", "Manages function libraries.")
         .arity(-2)
         .complexity("Depends on subcommand."),
@@ -29,8 +33,9 @@ const DELETE: Command = Command {
         .sub_args(&[string("library-name")])
         .flags(Flags::NOSCRIPT)
         .categories(Categories::WRITE)
-        .tips(ALL_SHARDS),
-    run: Run::Write(remove_libraries),
+        .tips(ALL_SHARDS)
+        .scope(DataScope::Libraries),
+    run: Run::Write(Propagation::Functions, remove_libraries),
 };
 
 /// FUNCTION DUMP
@@ -43,7 +48,8 @@ const DUMP: Command = Command {
     )
     .sub_args(&[])
     .complexity("O(N) where N is the number of functions")
-    .flags(Flags::NOSCRIPT),
+    .flags(Flags::NOSCRIPT)
+    .scope(DataScope::AnyShard),
     run: Run::Read(dump),
 };
 
@@ -54,8 +60,9 @@ const FLUSH: Command = Command {
         .complexity("O(N) where N is the number of functions deleted")
         .flags(Flags::NOSCRIPT)
         .categories(Categories::WRITE)
-        .tips(ALL_SHARDS),
-    run: Run::Write(remove_libraries),
+        .tips(ALL_SHARDS)
+        .scope(DataScope::Libraries),
+    run: Run::Write(Propagation::Functions, remove_libraries),
 };
 
 /// FUNCTION HELP
@@ -69,7 +76,9 @@ const KILL: Command = Command {
     spec: Spec::new("kill", Group::Scripting, "7.0.0", "Terminates the running function.").redis_difference("A function that has written is killed too. Its writes are rolled back, which can cost a failover.")
         .sub_args(&[])
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
-        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
+        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
+        .scope(DataScope::Node)
+        .script_role(ScriptRole::Kills),
     run: Run::Read(kill),
 };
 
@@ -83,7 +92,8 @@ const LIST: Command = Command {
         .complexity("O(N) where N is the number of functions")
         .flags(Flags::NOSCRIPT)
         .tips(&["nondeterministic_output_order"])
-        .redis_difference("Libraries are sorted by name."),
+        .redis_difference("Libraries are sorted by name.")
+        .scope(DataScope::AnyShard),
     run: Run::Read(list),
 };
 
@@ -96,7 +106,8 @@ const LOAD: Command = Command {
         .growth(MemoryGrowth::Unknown)
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS)
-        .redis_difference("A library loaded on one shard is propagated to all shards (ADR 9)."),
+        .redis_difference("A library loaded on one shard is propagated to all shards (ADR 9).")
+        .scope(DataScope::Libraries),
     run: Run::Script(load_libraries),
 };
 
@@ -115,7 +126,8 @@ const RESTORE: Command = Command {
         .flags(Flags::NOSCRIPT.or(Flags::DENYOOM))
         .growth(MemoryGrowth::Unknown)
         .categories(Categories::WRITE)
-        .tips(ALL_SHARDS),
+        .tips(ALL_SHARDS)
+        .scope(DataScope::Libraries),
     run: Run::Script(load_libraries),
 };
 
@@ -131,7 +143,7 @@ pub(crate) const APPLY_CHANGE: Command = Command {
     )
     .args(&[string("manifest"), string("subcommand"), string("argument").multiple()])
     .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(|cx, args, reply| {
+    run: Run::Write(Propagation::Functions, |cx, args, reply| {
         apply_change(cx, Change::parse(&args.subrequest(1))?, Manifest::decode(&args[1])?, reply)
     }),
 };
@@ -146,7 +158,8 @@ const STATS: Command = Command {
     )
     .sub_args(&[])
     .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
-    .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+    .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
+    .scope(DataScope::Node),
     run: Run::Read(stats),
 };
 

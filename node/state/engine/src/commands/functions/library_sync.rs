@@ -10,10 +10,12 @@ use quoris_resp::Writer;
 use crate::command::context::WriteCx;
 use crate::command::effects::Effect;
 use crate::command::functions::Manifest;
-use crate::command::options;
 use crate::command::spec::{Flags, Group, Spec, integer, one_of, string, token};
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::error::{NOT_INTEGER, Result, SYNTAX};
+
+pub(super) const COMMANDS: &[Command] = &[SYNC_LIBRARIES, MARK_REQUESTED];
 
 const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 
@@ -21,7 +23,7 @@ const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 ///
 /// `OURS` means that this version of the record originated in this shard, and `THEIRS` that it
 /// originated in another.
-pub(super) const SYNC_LIBRARIES: Command = Command {
+const SYNC_LIBRARIES: Command = Command {
     spec: Spec::new(
         "quoris.libraries",
         Group::Scripting,
@@ -35,14 +37,14 @@ pub(super) const SYNC_LIBRARIES: Command = Command {
         string("source").optional().multiple(),
     ])
     .flags(FLAGS),
-    run: Run::Write(sync_libraries),
+    run: Run::Write(Propagation::Functions, sync_libraries),
 };
 
 /// `QUORIS.ACK-LIBRARIES name [name ...]`
 ///
 /// Records that a client has now sent this shard the load or delete of the named libraries, which
 /// the shard had already applied from the record.
-pub(super) const MARK_REQUESTED: Command = Command {
+const MARK_REQUESTED: Command = Command {
     spec: Spec::new(
         "quoris.ack-libraries",
         Group::Scripting,
@@ -51,7 +53,7 @@ pub(super) const MARK_REQUESTED: Command = Command {
     )
     .args(&[string("name").multiple()])
     .flags(FLAGS),
-    run: Run::Write(mark_requested),
+    run: Run::Write(Propagation::Skip, mark_requested),
 };
 
 fn sync_libraries(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -5,12 +5,14 @@ use quoris_resp::Writer;
 use super::arguments;
 use crate::command::context::WriteCx;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, block, double, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::sorted_sets::{self, AddOptions};
 use crate::error::{Result, SYNTAX};
 
+pub(super) const COMMANDS: &[Command] = &[GEOADD];
+
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]`
-pub(super) const GEOADD: Command = Command {
+const GEOADD: Command = Command {
     spec: Spec::new(
         "geoadd",
         Group::Geo,
@@ -25,7 +27,7 @@ pub(super) const GEOADD: Command = Command {
     ])
     .complexity("O(log N) for each member")
     .flags(Flags::DENYOOM),
-    run: Run::Write(geoadd),
+    run: Run::Write(Propagation::Verbatim, geoadd),
 };
 
 fn geoadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

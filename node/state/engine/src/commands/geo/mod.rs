@@ -15,18 +15,8 @@ use quoris_resp::Writer;
 use crate::command::Command;
 use crate::types::geohash::Point;
 
-pub(super) const COMMANDS: &[Command] = &[
-    add::GEOADD,
-    position::GEODIST,
-    position::GEOHASH,
-    position::GEOPOS,
-    radius_commands::GEORADIUS,
-    radius_commands::GEORADIUSBYMEMBER,
-    radius_commands::GEORADIUSBYMEMBER_RO,
-    radius_commands::GEORADIUS_RO,
-    search_commands::GEOSEARCH,
-    search_commands::GEOSEARCHSTORE,
-];
+pub(super) const FILES: &[&[Command]] =
+    &[add::COMMANDS, position::COMMANDS, radius_commands::COMMANDS, search_commands::COMMANDS];
 
 fn write_point(reply: &mut Writer<'_>, point: Point) {
     reply.array(2);

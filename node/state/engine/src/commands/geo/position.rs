@@ -10,15 +10,17 @@ use crate::error::{Result, SYNTAX};
 use crate::types::SortedSet;
 use crate::types::geohash::{Point, distance_m};
 
+pub(super) const COMMANDS: &[Command] = &[GEODIST, GEOHASH, GEOPOS];
+
 /// `GEODIST key member1 member2 [M | KM | FT | MI]`
-pub(super) const GEODIST: Command = Command {
+const GEODIST: Command = Command {
     spec: Spec::new("geodist", Group::Geo, "3.2.0", "Returns the distance between two members.")
         .args(&[key("key"), string("member1"), string("member2"), arguments::UNIT.optional()]),
     run: Run::Read(geodist),
 };
 
 /// `GEOHASH key [member …]`
-pub(super) const GEOHASH: Command = Command {
+const GEOHASH: Command = Command {
     spec: Spec::new(
         "geohash",
         Group::Geo,
@@ -31,7 +33,7 @@ pub(super) const GEOHASH: Command = Command {
 };
 
 /// `GEOPOS key [member …]`
-pub(super) const GEOPOS: Command = Command {
+const GEOPOS: Command = Command {
     spec: Spec::new(
         "geopos",
         Group::Geo,

@@ -8,9 +8,13 @@ use super::search_commands::{
 };
 use crate::command::growth::MemoryGrowth;
 use crate::command::spec::{
-    Arg, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, double, key, one_of, string,
+    AcrossShards, Arg, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, double, key, one_of,
+    string,
 };
-use crate::command::{Command, Run};
+use crate::command::{Command, Propagation, Run};
+
+pub(super) const COMMANDS: &[Command] =
+    &[GEORADIUS, GEORADIUSBYMEMBER, GEORADIUS_RO, GEORADIUSBYMEMBER_RO];
 
 const STORE: Arg =
     one_of("store", &[key("storekey").after("STORE"), key("storedistkey").after("STOREDIST")])
@@ -50,7 +54,7 @@ const fn spec(name: &'static str, since: &'static str, summary: &'static str) ->
 
 /// `GEORADIUS key longitude latitude radius M | KM | FT | MI [WITHCOORD] [WITHDIST] [WITHHASH]
 /// [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]`
-pub(super) const GEORADIUS: Command = Command {
+const GEORADIUS: Command = Command {
     spec: spec(
         "georadius",
         "3.2.0",
@@ -60,15 +64,16 @@ pub(super) const GEORADIUS: Command = Command {
     .args(&arg_specs::<11>(POINT))
     .keys(key_specs(6))
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(MemoryGrowth::Unknown),
-    run: Run::Write(|cx, args, reply| {
+    .growth(MemoryGrowth::Unknown)
+    .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::Values, |cx, args, reply| {
         search::run_with_store(cx, args, reply, SearchSyntax::RadiusOfPoint { can_store: true }, 1)
     }),
 };
 
 /// `GEORADIUSBYMEMBER key member radius M | KM | FT | MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT
 /// count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]`
-pub(super) const GEORADIUSBYMEMBER: Command = Command {
+const GEORADIUSBYMEMBER: Command = Command {
     spec: spec(
         "georadiusbymember",
         "3.2.0",
@@ -78,15 +83,16 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
     .args(&arg_specs::<10>(MEMBER))
     .keys(key_specs(5))
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(MemoryGrowth::Unknown),
-    run: Run::Write(|cx, args, reply| {
+    .growth(MemoryGrowth::Unknown)
+    .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::Values, |cx, args, reply| {
         search::run_with_store(cx, args, reply, SearchSyntax::RadiusOfMember { can_store: true }, 1)
     }),
 };
 
 /// `GEORADIUS_RO key longitude latitude radius M | KM | FT | MI
 /// [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]`
-pub(super) const GEORADIUS_RO: Command = Command {
+const GEORADIUS_RO: Command = Command {
     spec: spec(
         "georadius_ro",
         "3.2.10",
@@ -100,7 +106,7 @@ pub(super) const GEORADIUS_RO: Command = Command {
 
 /// `GEORADIUSBYMEMBER_RO key member radius M | KM | FT | MI
 /// [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]`
-pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
+const GEORADIUSBYMEMBER_RO: Command = Command {
     spec: spec(
         "georadiusbymember_ro",
         "3.2.10",

@@ -5,9 +5,12 @@ use super::query::SearchSyntax;
 use super::search;
 use crate::command::growth::MemoryGrowth;
 use crate::command::spec::{
-    Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, string, token,
+    AcrossShards, Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, string,
+    token,
 };
-use crate::command::{Command, Run};
+use crate::command::{Command, Propagation, Run};
+
+pub(super) const COMMANDS: &[Command] = &[GEOSEARCH, GEOSEARCHSTORE];
 
 const FROM: Arg = one_of(
     "from",
@@ -42,7 +45,7 @@ pub(super) const SEARCH_COMPLEXITY: &str =
 
 /// `GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX
 /// width height unit [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`
-pub(super) const GEOSEARCH: Command = Command {
+const GEOSEARCH: Command = Command {
     spec: Spec::new(
         "geosearch",
         Group::Geo,
@@ -56,7 +59,7 @@ pub(super) const GEOSEARCH: Command = Command {
 
 /// `GEOSEARCHSTORE destination source FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS
 /// radius unit | BYBOX width height unit [ASC | DESC] [COUNT count [ANY]] [STOREDIST]`
-pub(super) const GEOSEARCHSTORE: Command = Command {
+const GEOSEARCHSTORE: Command = Command {
     spec: Spec::new(
         "geosearchstore",
         Group::Geo,
@@ -74,8 +77,9 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
     ])
     .complexity("O(log N + M log M) where M is the number of members in the scanned area")
     .flags(Flags::DENYOOM)
-    .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(|cx, args, reply| {
+    .growth(MemoryGrowth::SubsetOfSources)
+    .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::Values, |cx, args, reply| {
         search::run_with_store(cx, args, reply, SearchSyntax::SearchStore, 2)
     }),
 };

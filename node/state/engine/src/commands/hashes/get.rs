@@ -9,8 +9,10 @@ use crate::commands::elements::{self, REPEAT_NOTE, RepeatGuard};
 use crate::error::Result;
 use crate::types::{Element, Fields};
 
+pub(super) const COMMANDS: &[Command] = &[HGET, HMGET, HSTRLEN, HEXISTS, HLEN];
+
 /// HGET key field
-pub(super) const HGET: Command = Command {
+const HGET: Command = Command {
     spec: Spec::new("hget", Group::Hash, "2.0.0", "Returns the value of a field.")
         .args(&[key("key"), string("field")])
         .flags(Flags::FAST)
@@ -19,7 +21,7 @@ pub(super) const HGET: Command = Command {
 };
 
 /// `HMGET key field [field …]`
-pub(super) const HMGET: Command = Command {
+const HMGET: Command = Command {
     spec: Spec::new("hmget", Group::Hash, "2.0.0", "Returns the values of several fields.")
         .args(&[key("key"), string("field").multiple()])
         .redis_difference(REPEAT_NOTE)
@@ -30,7 +32,7 @@ pub(super) const HMGET: Command = Command {
 };
 
 /// HSTRLEN key field
-pub(super) const HSTRLEN: Command = Command {
+const HSTRLEN: Command = Command {
     spec: Spec::new("hstrlen", Group::Hash, "3.2.0", "Returns the length of a field's value.")
         .args(&[key("key").access(KeyAccess::PEEK), string("field")])
         .flags(Flags::FAST),
@@ -38,7 +40,7 @@ pub(super) const HSTRLEN: Command = Command {
 };
 
 /// HEXISTS key field
-pub(super) const HEXISTS: Command = Command {
+const HEXISTS: Command = Command {
     spec: Spec::new("hexists", Group::Hash, "2.0.0", "Checks whether a field exists in a hash.")
         .args(&[key("key").access(KeyAccess::PEEK), string("field")])
         .flags(Flags::FAST),
@@ -46,7 +48,7 @@ pub(super) const HEXISTS: Command = Command {
 };
 
 /// HLEN key
-pub(super) const HLEN: Command = Command {
+const HLEN: Command = Command {
     spec: Spec::new("hlen", Group::Hash, "2.0.0", "Counts the fields of a hash.")
         .args(&[key("key").access(KeyAccess::PEEK)])
         .flags(Flags::FAST),

@@ -9,8 +9,10 @@ use crate::commands::elements;
 use crate::error::Result;
 use crate::types::Fields;
 
+pub(super) const COMMANDS: &[Command] = &[HGETALL, HKEYS, HVALS];
+
 /// HGETALL key
-pub(super) const HGETALL: Command = Command {
+const HGETALL: Command = Command {
     spec: Spec::new("hgetall", Group::Hash, "2.0.0", "Returns all fields with their values.")
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key")])
@@ -20,13 +22,13 @@ pub(super) const HGETALL: Command = Command {
 };
 
 /// HKEYS key
-pub(super) const HKEYS: Command = Command {
+const HKEYS: Command = Command {
     spec: HGETALL.spec.sibling("hkeys", "2.0.0", "Returns all fields."),
     run: Run::Read(hkeys),
 };
 
 /// HVALS key
-pub(super) const HVALS: Command = Command {
+const HVALS: Command = Command {
     spec: HGETALL.spec.sibling("hvals", "2.0.0", "Returns the values of all fields."),
     run: Run::Read(hvals),
 };

@@ -7,19 +7,22 @@ use super::{FIELDS, limits};
 use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{
     Flags, Group, KeyAccess, ReplySize, Spec, block, integer, key, one_of, string, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::element_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSyntax, Options};
 use crate::commands::elements;
 use crate::commands::expiry_options::{EXPIRATION_OR_KEEPTTL, EXPIRATION_OR_PERSIST};
 use crate::error::{CommandError, Result};
 use crate::types::{Element, Hash};
 
+pub(super) const COMMANDS: &[Command] = &[HGETEX, HSETEX];
+
 /// `HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds
 /// | PERSIST] FIELDS numfields field [field …]`
-pub(super) const HGETEX: Command = Command {
+const HGETEX: Command = Command {
     spec: Spec::new(
         "hgetex",
         Group::Hash,
@@ -31,12 +34,12 @@ pub(super) const HGETEX: Command = Command {
     .flags(Flags::FAST)
     .growth(MemoryGrowth::Unknown)
     .reply_size(ReplySize::Elements),
-    run: Run::Write(hgetex),
+    run: Run::Write(Propagation::Rewritten(rewrite::field_expiry), hgetex),
 };
 
 /// `HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT
 /// unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value …]`
-pub(super) const HSETEX: Command = Command {
+const HSETEX: Command = Command {
     spec: Spec::new(
         "hsetex",
         Group::Hash,
@@ -55,7 +58,7 @@ pub(super) const HSETEX: Command = Command {
     ])
     .complexity("O(N) where N is the number of fields being set.")
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(hsetex),
+    run: Run::Write(Propagation::Rewritten(rewrite::hsetex), hsetex),
 };
 
 fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

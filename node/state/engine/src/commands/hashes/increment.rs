@@ -7,15 +7,18 @@ use quoris_resp::Writer;
 use super::limits;
 use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
-use crate::command::options;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, string};
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::commands::decimal::Decimal;
 use crate::error::{CommandError, NAN_OR_INFINITY, NOT_FLOAT, OVERFLOW, Result};
 use crate::types::{Element, Hash};
 
+pub(super) const COMMANDS: &[Command] = &[HINCRBY, HINCRBYFLOAT];
+
 /// HINCRBY key field increment
-pub(super) const HINCRBY: Command = Command {
+const HINCRBY: Command = Command {
     spec: Spec::new(
         "hincrby",
         Group::Hash,
@@ -24,11 +27,11 @@ pub(super) const HINCRBY: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::UPDATE), string("field"), integer("increment")])
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(hincrby),
+    run: Run::Write(Propagation::Verbatim, hincrby),
 };
 
 /// HINCRBYFLOAT key field increment
-pub(super) const HINCRBYFLOAT: Command = Command {
+const HINCRBYFLOAT: Command = Command {
     spec: Spec::new(
         "hincrbyfloat",
         Group::Hash,
@@ -41,7 +44,7 @@ pub(super) const HINCRBYFLOAT: Command = Command {
          limited to the range of a double.",
     )
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(hincrbyfloat),
+    run: Run::Write(Propagation::FromReply(rewrite::hincrbyfloat), hincrbyfloat),
 };
 
 const VALUE_NOT_INTEGER: CommandError = CommandError::fixed("ERR hash value is not an integer");

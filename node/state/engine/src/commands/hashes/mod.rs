@@ -16,35 +16,17 @@ use crate::command::context::WriteCx;
 use crate::command::spec::{Arg, block, integer, string};
 use crate::types::HashLimits;
 
-pub(super) const COMMANDS: &[Command] = &[
-    remove::HDEL,
-    get::HEXISTS,
-    expire::HEXPIRE,
-    expire::HEXPIREAT,
-    ttl::HEXPIRETIME,
-    get::HGET,
-    getall::HGETALL,
-    remove::HGETDEL,
-    getex::HGETEX,
-    increment::HINCRBY,
-    increment::HINCRBYFLOAT,
-    getall::HKEYS,
-    get::HLEN,
-    get::HMGET,
-    set::HMSET,
-    expire::HPERSIST,
-    expire::HPEXPIRE,
-    expire::HPEXPIREAT,
-    ttl::HPEXPIRETIME,
-    ttl::HPTTL,
-    random::HRANDFIELD,
-    scan::HSCAN,
-    set::HSET,
-    getex::HSETEX,
-    set::HSETNX,
-    get::HSTRLEN,
-    ttl::HTTL,
-    getall::HVALS,
+pub(super) const FILES: &[&[Command]] = &[
+    expire::COMMANDS,
+    get::COMMANDS,
+    getall::COMMANDS,
+    getex::COMMANDS,
+    increment::COMMANDS,
+    random::COMMANDS,
+    remove::COMMANDS,
+    scan::COMMANDS,
+    set::COMMANDS,
+    ttl::COMMANDS,
 ];
 
 /// `FIELDS numfields field [field …]`

@@ -9,8 +9,10 @@ use crate::commands::elements;
 use crate::error::{OUT_OF_RANGE, Result};
 use crate::types::Element;
 
+pub(super) const COMMANDS: &[Command] = &[HRANDFIELD];
+
 /// `HRANDFIELD key [count [WITHVALUES]]`
-pub(super) const HRANDFIELD: Command = Command {
+const HRANDFIELD: Command = Command {
     spec: Spec::new("hrandfield", Group::Hash, "6.2.0", "Returns random fields of a hash.")
         .tips(&["nondeterministic_output"])
         .args(&[

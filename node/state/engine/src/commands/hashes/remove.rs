@@ -5,24 +5,27 @@ use quoris_resp::Writer;
 use super::FIELDS;
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::element_expiry::first_element_index;
 use crate::commands::elements;
 use crate::error::Result;
 use crate::types::Hash;
 
+pub(super) const COMMANDS: &[Command] = &[HDEL, HGETDEL];
+
 /// `HDEL key field [field …]`
-pub(super) const HDEL: Command = Command {
+const HDEL: Command = Command {
     spec: Spec::new("hdel", Group::Hash, "2.0.0", "Deletes fields and returns the number deleted.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), string("field").multiple()])
         .complexity("O(N) where N is the number of fields to be removed")
         .flags(Flags::FAST),
-    run: Run::Write(hdel),
+    run: Run::Write(Propagation::Verbatim, hdel),
 };
 
 /// `HGETDEL key FIELDS numfields field [field …]`
-pub(super) const HGETDEL: Command = Command {
+const HGETDEL: Command = Command {
     spec: Spec::new(
         "hgetdel",
         Group::Hash,
@@ -33,7 +36,7 @@ pub(super) const HGETDEL: Command = Command {
     .complexity("O(N) where N is the number of specified fields")
     .flags(Flags::FAST)
     .reply_size(ReplySize::Elements),
-    run: Run::Write(hgetdel),
+    run: Run::Write(Propagation::Rewritten(rewrite::hgetdel), hgetdel),
 };
 
 fn hdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

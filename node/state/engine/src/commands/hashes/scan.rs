@@ -9,8 +9,10 @@ use crate::command::{Args, Command, Run};
 use crate::commands::{elements, scanning};
 use crate::error::Result;
 
+pub(super) const COMMANDS: &[Command] = &[HSCAN];
+
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
-pub(super) const HSCAN: Command = Command {
+const HSCAN: Command = Command {
     spec: scanning::spec("hscan", Group::Hash, "Iterates over the fields of a hash.").args(&[
         scanning::KEY,
         scanning::CURSOR,

@@ -8,12 +8,14 @@ use super::limits;
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result};
 use crate::types::Hash;
 
+pub(super) const COMMANDS: &[Command] = &[HSET, HMSET, HSETNX];
+
 /// `HSET key field value [field value …]`
-pub(super) const HSET: Command = Command {
+const HSET: Command = Command {
     spec: Spec::new("hset", Group::Hash, "2.0.0", "Sets fields and returns the number added.")
         .args(&[
             key("key").access(KeyAccess::MODIFY),
@@ -21,21 +23,21 @@ pub(super) const HSET: Command = Command {
         ])
         .complexity("O(N) where N is the number of fields set")
         .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(hset),
+    run: Run::Write(Propagation::Verbatim, hset),
 };
 
 /// `HMSET key field value [field value …]`
-pub(super) const HMSET: Command = Command {
+const HMSET: Command = Command {
     spec: HSET.spec.sibling("hmset", "2.0.0", "Sets fields. Superseded by HSET."),
-    run: Run::Write(hmset),
+    run: Run::Write(Propagation::Verbatim, hmset),
 };
 
 /// HSETNX key field value
-pub(super) const HSETNX: Command = Command {
+const HSETNX: Command = Command {
     spec: Spec::new("hsetnx", Group::Hash, "2.0.0", "Sets a field unless it exists.")
         .args(&[key("key").access(KeyAccess::INSERT), string("field"), string("value")])
         .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(hsetnx),
+    run: Run::Write(Propagation::Verbatim, hsetnx),
 };
 
 fn hset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

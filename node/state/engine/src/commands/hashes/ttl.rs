@@ -7,8 +7,10 @@ use crate::commands::element_expiry::reply_ttls;
 use crate::commands::expiry_options::TimeUnit;
 use crate::types::Hash;
 
+pub(super) const COMMANDS: &[Command] = &[HTTL, HPTTL, HEXPIRETIME, HPEXPIRETIME];
+
 /// `HTTL key FIELDS numfields field [field …]`
-pub(super) const HTTL: Command = Command {
+const HTTL: Command = Command {
     spec: Spec::new("httl", Group::Hash, "7.4.0", "Returns the TTL of hash fields in seconds.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ), FIELDS])
@@ -18,13 +20,13 @@ pub(super) const HTTL: Command = Command {
 };
 
 /// `HPTTL key FIELDS numfields field [field …]`
-pub(super) const HPTTL: Command = Command {
+const HPTTL: Command = Command {
     spec: HTTL.spec.sibling("hpttl", "7.4.0", "Returns the TTL of hash fields in milliseconds."),
     run: Run::Read(|cx, args, reply| reply_ttls::<Hash>(cx, args, reply, TimeUnit::Milliseconds)),
 };
 
 /// `HEXPIRETIME key FIELDS numfields field [field …]`
-pub(super) const HEXPIRETIME: Command = Command {
+const HEXPIRETIME: Command = Command {
     spec: Spec::new(
         "hexpiretime",
         Group::Hash,
@@ -38,7 +40,7 @@ pub(super) const HEXPIRETIME: Command = Command {
 };
 
 /// `HPEXPIRETIME key FIELDS numfields field [field …]`
-pub(super) const HPEXPIRETIME: Command = Command {
+const HPEXPIRETIME: Command = Command {
     spec: HEXPIRETIME.spec.sibling(
         "hpexpiretime",
         "7.4.0",

@@ -6,24 +6,26 @@ use super::{parse_sketch, store_sketch};
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::spec::{AcrossShards, Flags, Group, KeyAccess, Spec, key, string};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 use crate::keyspace::Key;
 use crate::keyspace::StringRef;
 use crate::types::hyperloglog::{self, HyperLogLog, RegisterEncoding, Union};
 
+pub(super) const COMMANDS: &[Command] = &[PFADD, PFMERGE];
+
 /// `PFADD key [element …]`
-pub(super) const PFADD: Command = Command {
+const PFADD: Command = Command {
     spec: Spec::new("pfadd", Group::HyperLogLog, "2.8.9", "Adds elements to a HyperLogLog.")
         .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple().optional()])
         .complexity("O(1) for each element")
         .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(pfadd),
+    run: Run::Write(Propagation::Verbatim, pfadd),
 };
 
 /// `PFMERGE destkey [sourcekey …]`
-pub(super) const PFMERGE: Command = Command {
+const PFMERGE: Command = Command {
     spec: Spec::new("pfmerge", Group::HyperLogLog, "2.8.9", "Merges HyperLogLogs into one.")
         .args(&[
             key("destkey").access(KeyAccess::UPDATE),
@@ -31,8 +33,9 @@ pub(super) const PFMERGE: Command = Command {
         ])
         .complexity("O(N) for N sources")
         .flags(Flags::DENYOOM)
-        .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(pfmerge),
+        .growth(MemoryGrowth::SubsetOfSources)
+        .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::Values, pfmerge),
 };
 
 fn pfadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -8,13 +8,15 @@ use quoris_resp::Writer;
 use super::parse_sketch;
 use crate::command::context::{ReadCx, WriteCx};
 use crate::command::effects::EventClass;
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, key};
-use crate::command::{Args, Command, Run};
+use crate::command::spec::{AcrossShards, Flags, Group, KeyAccess, Spec, Traits, key};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 use crate::types::hyperloglog::{self, Union};
 
+pub(super) const COMMANDS: &[Command] = &[PFCOUNT, CACHE_COUNT];
+
 /// `PFCOUNT key [key …]`
-pub(super) const PFCOUNT: Command = Command {
+const PFCOUNT: Command = Command {
     spec: Spec::new(
         "pfcount",
         Group::HyperLogLog,
@@ -25,18 +27,20 @@ pub(super) const PFCOUNT: Command = Command {
     .redis_difference(
         "Read-only: the estimate is not cached in the value, so its bytes do not change.",
     )
-    .complexity("O(1) for one key, O(N) for N keys"),
+    .complexity("O(1) for one key, O(N) for N keys")
+    .across_shards(AcrossShards::Copy)
+    .traits(Traits::PAUSES_AS_WRITE),
     run: Run::Read(pfcount),
 };
 
 /// `QUORIS.PFCOUNT key`
 ///
 /// Replays a `PFCOUNT` that Redis has propagated because it cached the estimate in the value.
-pub(super) const CACHE_COUNT: Command = Command {
+const CACHE_COUNT: Command = Command {
     spec: Spec::new("quoris.pfcount", Group::HyperLogLog, "0.1.0", "Caches the estimate.")
         .args(&[key("key").access(KeyAccess::UPDATE)])
         .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(cache_count),
+    run: Run::Write(Propagation::Values, cache_count),
 };
 
 fn cache_count(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

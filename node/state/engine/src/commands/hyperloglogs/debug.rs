@@ -8,16 +8,18 @@ use quoris_resp::Writer;
 
 use super::{parse_sketch, store_sketch};
 use crate::command::context::{ReadCx, WriteCx};
-use crate::command::spec::{Flags, Group, Spec, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::spec::{DataScope, Flags, Group, Spec, Traits, key, string};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
 use crate::types::hyperloglog::{
     self, Corrupted, HyperLogLog, HyperLogLogRef, REGISTERS, RegisterEncoding,
 };
 
+pub(super) const COMMANDS: &[Command] = &[PFDEBUG, PFSELFTEST];
+
 /// PFDEBUG subcommand key
-pub(super) const PFDEBUG: Command = Command {
+const PFDEBUG: Command = Command {
     spec: Spec::new(
         "pfdebug",
         Group::HyperLogLog,
@@ -27,11 +29,11 @@ pub(super) const PFDEBUG: Command = Command {
     .args(&[string("subcommand"), key("key")])
     .complexity("O(N)")
     .flags(Flags::DENYOOM.or(Flags::ADMIN)),
-    run: Run::Write(pfdebug),
+    run: Run::Write(Propagation::Values, pfdebug),
 };
 
 /// PFSELFTEST
-pub(super) const PFSELFTEST: Command = Command {
+const PFSELFTEST: Command = Command {
     spec: Spec::new(
         "pfselftest",
         Group::HyperLogLog,
@@ -39,7 +41,9 @@ pub(super) const PFSELFTEST: Command = Command {
         "Runs a self-test of the HyperLogLog implementation.",
     )
     .complexity("O(1), but a few milliseconds")
-    .flags(Flags::ADMIN),
+    .flags(Flags::ADMIN)
+    .scope(DataScope::AnyShard)
+    .traits(Traits::NO_DATA),
     run: Run::Read(pfselftest),
 };
 

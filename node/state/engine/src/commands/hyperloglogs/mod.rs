@@ -11,14 +11,7 @@ use crate::error::{CommandError, Result};
 use crate::keyspace::{Key, StringRef};
 use crate::types::hyperloglog::{Corrupted, HyperLogLog, HyperLogLogRef};
 
-pub(super) const COMMANDS: &[Command] = &[
-    add::PFADD,
-    add::PFMERGE,
-    count::PFCOUNT,
-    count::CACHE_COUNT,
-    debug::PFDEBUG,
-    debug::PFSELFTEST,
-];
+pub(super) const FILES: &[&[Command]] = &[add::COMMANDS, count::COMMANDS, debug::COMMANDS];
 
 const NOT_HYPERLOGLOG: CommandError =
     CommandError::fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");

@@ -10,12 +10,16 @@ use super::scan::write_page;
 use crate::command::context::{ReadCx, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::options::cursor;
-use crate::command::spec::{Arg, Categories, Flags, Group, KeyAccess, Spec, integer, key, token};
-use crate::command::{Args, Command, Run};
+use crate::command::spec::{
+    Arg, Categories, DataScope, Flags, Group, KeyAccess, ShardMerge, Spec, integer, key, token,
+};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{NO_SUCH_KEY, Result, SYNTAX};
 
+pub(super) const COMMANDS: &[Command] = &[BLESS];
+
 /// BLESS CLEAR | GET | SCAN | SET
-pub(super) const BLESS: Command = Command {
+const BLESS: Command = Command {
     spec: Spec::new("bless", Group::Generic, "8.12.0", "Protects keys from eviction.")
         .arity(-2)
         .complexity("Depends on subcommand."),
@@ -36,7 +40,7 @@ const fn set_or_clear_spec(name: &'static str, summary: &'static str) -> Spec {
 const CLEAR: Command = Command {
     spec: set_or_clear_spec("clear", "Removes a key's protection from eviction.")
         .flags(Flags::FAST),
-    run: Run::Write(|cx, args, reply| set_blessed(cx, &args, reply, false)),
+    run: Run::Write(Propagation::Deferred, |cx, args, reply| set_blessed(cx, &args, reply, false)),
 };
 
 /// BLESS GET key
@@ -54,7 +58,8 @@ const SCAN: Command = Command {
         .sub_args(&[integer("cursor"), NO_EVICT, integer("count").after("COUNT").optional()])
         .complexity(
             "O(1) for every call. O(N) for a complete iteration, where N is the number of keys.",
-        ),
+        )
+        .scope(DataScope::Database(ShardMerge::Cursor)),
     run: Run::Read(scan),
 };
 
@@ -66,7 +71,7 @@ const SET: Command = Command {
             "If only protected keys remain, writes are rejected at `maxmemory`, whereas Redis \
          allows 25% more.",
         ),
-    run: Run::Write(|cx, args, reply| set_blessed(cx, &args, reply, true)),
+    run: Run::Write(Propagation::Deferred, |cx, args, reply| set_blessed(cx, &args, reply, true)),
 };
 
 /// Number of keys that `BLESS SCAN` examines without a `COUNT` option.

@@ -26,8 +26,10 @@ use crate::command::spec::{Categories, Group, KeyAccess, KeySpec, Spec, integer,
 use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, INVALID_CURSOR, Result, SLOT_MIGRATING, SYNTAX};
 
+pub(super) const COMMANDS: &[Command] = &[CLUSTERSCAN];
+
 /// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
-pub(super) const CLUSTERSCAN: Command = Command {
+const CLUSTERSCAN: Command = Command {
     spec: Spec::new(
         "clusterscan",
         Group::Cluster,

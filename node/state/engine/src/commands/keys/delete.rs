@@ -6,28 +6,32 @@ use quoris_resp::Writer;
 
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, key};
-use crate::command::{Args, Command, Run};
+use crate::command::spec::{AcrossShards, Flags, Group, KeyAccess, KeyMerge, Spec, key};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 use crate::types::PREFETCH_BATCH;
 use crate::types::{Hash, Set};
 
+pub(super) const COMMANDS: &[Command] = &[DEL, UNLINK, DELETE_EXPIRED, EVICT, EVICT_VOLATILE];
+
 /// `DEL key [key …]`
-pub(super) const DEL: Command = Command {
+const DEL: Command = Command {
     spec: Spec::new("del", Group::Generic, "1.0.0", "Deletes keys.")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
-        .complexity("O(N) where N is the number of keys that will be removed."),
-    run: Run::Write(del),
+        .complexity("O(N) where N is the number of keys that will be removed.")
+        .across_shards(AcrossShards::Split(KeyMerge::Sum)),
+    run: Run::Write(Propagation::BlindWrite, del),
 };
 
 /// `UNLINK key [key …]`
-pub(super) const UNLINK: Command = Command {
+const UNLINK: Command = Command {
     spec: Spec::new("unlink", Group::Generic, "4.0.0", "Deletes keys, like DEL.")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
-        .flags(Flags::FAST),
-    run: Run::Write(del),
+        .flags(Flags::FAST)
+        .across_shards(AcrossShards::Split(KeyMerge::Sum)),
+    run: Run::Write(Propagation::BlindWrite, del),
 };
 
 /// Maximum number of hash fields or set members that one `quoris.expire` removes per key. This
@@ -38,33 +42,33 @@ const EXPIRED_ELEMENTS_MAX: usize = 1000;
 ///
 /// Proposed by the leader to delete expired keys, hash fields and set members. Anything whose TTL
 /// was extended in the meantime is kept.
-pub(super) const DELETE_EXPIRED: Command = Command {
+const DELETE_EXPIRED: Command = Command {
     spec: Spec::new("quoris.expire", Group::Generic, "0.1.0", "Removes keys that have expired.")
         .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
         .flags(Flags::INTERNAL),
-    run: Run::Write(delete_expired),
+    run: Run::Write(Propagation::Values, delete_expired),
 };
 
 /// `QUORIS.EVICT key [key …]`
 ///
 /// Proposed by the leader to evict keys. Keys protected with `BLESS` and keys in slots that the
 /// shard does not currently serve are kept.
-pub(super) const EVICT: Command = Command {
+const EVICT: Command = Command {
     spec: Spec::new("quoris.evict", Group::Generic, "0.1.0", "Evicts keys.")
         .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
         .flags(Flags::INTERNAL),
-    run: Run::Write(|cx, args, reply| evict_keys(cx, args, reply, false)),
+    run: Run::Write(Propagation::Values, |cx, args, reply| evict_keys(cx, args, reply, false)),
 };
 
 /// `QUORIS.EVICT-VOLATILE key [key …]`
 ///
 /// Like [`EVICT`], but also keeps keys without a TTL. A write that was in flight when the leader
 /// selected a key may have removed its TTL.
-pub(super) const EVICT_VOLATILE: Command = Command {
+const EVICT_VOLATILE: Command = Command {
     spec: Spec::new("quoris.evict-volatile", Group::Generic, "0.1.0", "Evicts keys with a TTL.")
         .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
         .flags(Flags::INTERNAL),
-    run: Run::Write(|cx, args, reply| evict_keys(cx, args, reply, true)),
+    run: Run::Write(Propagation::Values, |cx, args, reply| evict_keys(cx, args, reply, true)),
 };
 
 fn del(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

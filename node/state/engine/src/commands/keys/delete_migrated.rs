@@ -8,16 +8,18 @@ use quoris_resp::Writer;
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 use crate::keyspace::digest::entry_digest;
+
+pub(super) const COMMANDS: &[Command] = &[DELETE_MIGRATED];
 
 /// `QUORIS.DELETE-MIGRATED key digest [key digest …]`
 ///
 /// Proposed by the leader after `MIGRATE` has copied keys to another server. `digest` is a hash of
 /// the key as it was sent. A key whose digest has changed since is kept, because the target has an
 /// older version.
-pub(super) const DELETE_MIGRATED: Command = Command {
+const DELETE_MIGRATED: Command = Command {
     spec: Spec::new(
         "quoris.delete-migrated",
         Group::Generic,
@@ -28,7 +30,7 @@ pub(super) const DELETE_MIGRATED: Command = Command {
         &[block("departed", &[key("key").access(KeyAccess::REMOVE), string("digest")]).multiple()],
     )
     .flags(Flags::INTERNAL),
-    run: Run::Write(delete_migrated),
+    run: Run::Write(Propagation::Values, delete_migrated),
 };
 
 fn delete_migrated(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -8,16 +8,19 @@ use crate::command::context::{Expiry, ReadCx, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::{MemoryGrowth, has_longer_element, logical_bytes};
 use crate::command::spec::{
-    Categories, Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string, token,
+    AcrossShards, Categories, Flags, Group, KeyAccess, ReplySize, Spec, Traits, integer, key,
+    string, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::keyspace::rdb::{self, RdbError};
 use crate::keyspace::{Key, Value, ValueBuilder, ValueRef};
 use crate::types::{Encoding, Hash, HashLimits, SetLimits, SortedSetLimits};
 
+pub(super) const COMMANDS: &[Command] = &[DUMP, RESTORE, RESTORE_ASKING, RESTORE_CHUNKS];
+
 /// DUMP key
-pub(super) const DUMP: Command = Command {
+const DUMP: Command = Command {
     spec: Spec::new("dump", Group::Generic, "2.6.0", "Serializes a value for RESTORE.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
@@ -27,7 +30,7 @@ pub(super) const DUMP: Command = Command {
 };
 
 /// `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
-pub(super) const RESTORE: Command = Command {
+const RESTORE: Command = Command {
     spec: Spec::new("restore", Group::Generic, "2.6.0", "Creates a key from a DUMP payload.")
         .args(&[
             key("key").access(KeyAccess::OVERWRITE),
@@ -43,14 +46,15 @@ pub(super) const RESTORE: Command = Command {
         .flags(Flags::DENYOOM)
         .categories(Categories::DANGEROUS)
         .complexity("O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of Redis objects composing the value and M their average size.")
-    .growth(MemoryGrowth::Unbounded),
-    run: Run::Write(restore),
+    .growth(MemoryGrowth::Unbounded)
+        .traits(Traits::DECOMPRESSES),
+    run: Run::Write(Propagation::Values, restore),
 };
 
 /// `RESTORE-ASKING key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
 ///
 /// Sent by a Redis source node to the target of a slot migration.
-pub(super) const RESTORE_ASKING: Command = Command {
+const RESTORE_ASKING: Command = Command {
     spec: Spec::new(
         "restore-asking",
         Group::Server,
@@ -61,8 +65,9 @@ pub(super) const RESTORE_ASKING: Command = Command {
     .flags(Flags::DENYOOM.or(Flags::ASKING))
     .categories(Categories::DANGEROUS.or(Categories::KEYSPACE))
     .complexity(RESTORE.spec.complexity)
-    .growth(MemoryGrowth::Unbounded),
-    run: Run::Write(restore),
+    .growth(MemoryGrowth::Unbounded)
+    .traits(Traits::DECOMPRESSES),
+    run: Run::Write(Propagation::Values, restore),
 };
 
 /// `RESTORE-CHUNKS key ttl chunks-key [REPLACE] [ABSTTL]`
@@ -70,7 +75,7 @@ pub(super) const RESTORE_ASKING: Command = Command {
 /// `RESTORE` for a payload that does not fit into one request. The client first stores the payload
 /// in the hash `chunks-key`, in the fields `0`, `1`, ... The hash is deleted on success. Because it
 /// is an ordinary key of the same slot, an upload survives failover and slot migration.
-pub(super) const RESTORE_CHUNKS: Command = Command {
+const RESTORE_CHUNKS: Command = Command {
     spec: Spec::new(
         "restore-chunks",
         Group::Generic,
@@ -87,8 +92,10 @@ pub(super) const RESTORE_CHUNKS: Command = Command {
     .redis_difference("Not in Redis: `cluster-cli restore` and `import` use it for large values.")
     .categories(Categories::DANGEROUS)
     .complexity("O(N) where N is the size of the payload.")
-    .growth(MemoryGrowth::Unbounded),
-    run: Run::Write(restore_chunks),
+    .growth(MemoryGrowth::Unbounded)
+    .across_shards(AcrossShards::Copy)
+    .traits(Traits::DECOMPRESSES),
+    run: Run::Write(Propagation::Values, restore_chunks),
 };
 
 const MISSING_CHUNKS: CommandError = CommandError::fixed("ERR chunks of the payload are missing");

@@ -3,22 +3,25 @@
 use quoris_resp::Writer;
 
 use crate::command::context::ReadCx;
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, key};
+use crate::command::spec::{AcrossShards, Flags, Group, KeyAccess, KeyMerge, Spec, Traits, key};
 use crate::command::{Args, Command, Run};
 use crate::error::Result;
 
+pub(super) const COMMANDS: &[Command] = &[EXISTS, TOUCH, TYPE];
+
 /// `EXISTS key [key …]`
-pub(super) const EXISTS: Command = Command {
+const EXISTS: Command = Command {
     spec: Spec::new("exists", Group::Generic, "1.0.0", "Counts how many of the keys exist.")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .args(&[key("key").access(KeyAccess::PEEK).multiple()])
         .flags(Flags::FAST)
-        .complexity("O(N) where N is the number of keys to check."),
+        .complexity("O(N) where N is the number of keys to check.")
+        .across_shards(AcrossShards::Split(KeyMerge::Sum)),
     run: Run::Read(exists),
 };
 
 /// `TOUCH key [key …]`
-pub(super) const TOUCH: Command = Command {
+const TOUCH: Command = Command {
     spec: Spec::new(
         "touch",
         Group::Generic,
@@ -28,12 +31,14 @@ pub(super) const TOUCH: Command = Command {
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .args(&[key("key").access(KeyAccess::PEEK).multiple()])
     .flags(Flags::FAST)
-    .complexity("O(N) where N is the number of keys that will be touched."),
+    .complexity("O(N) where N is the number of keys that will be touched.")
+    .across_shards(AcrossShards::Split(KeyMerge::Sum))
+    .traits(Traits::ALWAYS_TOUCHES),
     run: Run::Read(touch),
 };
 
 /// TYPE key
-pub(super) const TYPE: Command = Command {
+const TYPE: Command = Command {
     spec: Spec::new("type", Group::Generic, "1.0.0", "Returns the type of a key's value.")
         .args(&[key("key").access(KeyAccess::PEEK)])
         .flags(Flags::FAST),

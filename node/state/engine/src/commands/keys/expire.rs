@@ -8,33 +8,40 @@ use quoris_resp::Writer;
 use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::options::integer as parse_integer;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{Arg, Flags, Group, KeyAccess, Spec, integer, key, unix_time};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::element_expiry::{CONDITION, Condition};
 use crate::commands::expiry_options::TimeUnit;
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
 
+pub(super) const COMMANDS: &[Command] = &[EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT, PERSIST];
+
 const KEY: Arg = key("key").access(KeyAccess::MODIFY);
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
-pub(super) const EXPIRE: Command = Command {
+const EXPIRE: Command = Command {
     spec: Spec::new("expire", Group::Generic, "1.0.0", "Sets the TTL of a key in seconds.")
         .args(&[KEY, integer("seconds"), CONDITION])
         .flags(Flags::FAST),
-    run: Run::Write(|cx, args, reply| expire(cx, args, reply, TimeUnit::Seconds, "expire")),
+    run: Run::Write(Propagation::Rewritten(rewrite::key_expiry), |cx, args, reply| {
+        expire(cx, args, reply, TimeUnit::Seconds, "expire")
+    }),
 };
 
 /// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
-pub(super) const PEXPIRE: Command = Command {
+const PEXPIRE: Command = Command {
     spec: Spec::new("pexpire", Group::Generic, "2.6.0", "Sets the TTL of a key in milliseconds.")
         .args(&[KEY, integer("milliseconds"), CONDITION])
         .flags(Flags::FAST),
-    run: Run::Write(|cx, args, reply| expire(cx, args, reply, TimeUnit::Milliseconds, "pexpire")),
+    run: Run::Write(Propagation::Rewritten(rewrite::key_expiry), |cx, args, reply| {
+        expire(cx, args, reply, TimeUnit::Milliseconds, "pexpire")
+    }),
 };
 
 /// `EXPIREAT key unix-time-seconds [NX | XX | GT | LT]`
-pub(super) const EXPIREAT: Command = Command {
+const EXPIREAT: Command = Command {
     spec: Spec::new(
         "expireat",
         Group::Generic,
@@ -43,11 +50,13 @@ pub(super) const EXPIREAT: Command = Command {
     )
     .args(&[KEY, unix_time("unix-time-seconds"), CONDITION])
     .flags(Flags::FAST),
-    run: Run::Write(|cx, args, reply| expire(cx, args, reply, TimeUnit::UnixSeconds, "expireat")),
+    run: Run::Write(Propagation::Rewritten(rewrite::key_expiry), |cx, args, reply| {
+        expire(cx, args, reply, TimeUnit::UnixSeconds, "expireat")
+    }),
 };
 
 /// `PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]`
-pub(super) const PEXPIREAT: Command = Command {
+const PEXPIREAT: Command = Command {
     spec: Spec::new(
         "pexpireat",
         Group::Generic,
@@ -56,17 +65,17 @@ pub(super) const PEXPIREAT: Command = Command {
     )
     .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION])
     .flags(Flags::FAST),
-    run: Run::Write(|cx, args, reply| {
+    run: Run::Write(Propagation::Rewritten(rewrite::key_expiry), |cx, args, reply| {
         expire(cx, args, reply, TimeUnit::UnixMilliseconds, "pexpireat")
     }),
 };
 
 /// PERSIST key
-pub(super) const PERSIST: Command = Command {
+const PERSIST: Command = Command {
     spec: Spec::new("persist", Group::Generic, "2.2.0", "Removes the TTL of a key.")
         .args(&[KEY])
         .flags(Flags::FAST),
-    run: Run::Write(persist),
+    run: Run::Write(Propagation::Rewritten(rewrite::key_expiry), persist),
 };
 
 const NX_WITH_OTHERS: CommandError =

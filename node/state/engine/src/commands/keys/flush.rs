@@ -7,9 +7,14 @@ use quoris_resp::Writer;
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::options::{self, int32};
-use crate::command::spec::{Arg, Categories, Flags, Group, Spec, integer, one_of, token};
-use crate::command::{Args, Command, Run};
+use crate::command::propagation::rewrite;
+use crate::command::spec::{
+    Arg, Categories, DataScope, Flags, Group, ShardMerge, Spec, integer, one_of, token,
+};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, DB_OUT_OF_RANGE, Result, SLOT_MIGRATING, SYNTAX};
+
+pub(super) const COMMANDS: &[Command] = &[FLUSHDB, FLUSHALL, FLUSH_SLOT, SWAPDB];
 
 /// The optional `ASYNC | SYNC` argument of the flush commands.
 pub const MODE: Arg =
@@ -18,42 +23,45 @@ pub const MODE: Arg =
 const CATEGORIES: Categories = Categories::KEYSPACE.or(Categories::DANGEROUS);
 
 /// `FLUSHDB [ASYNC | SYNC]`
-pub(super) const FLUSHDB: Command = Command {
+const FLUSHDB: Command = Command {
     spec: Spec::new("flushdb", Group::Server, "1.0.0", "Removes all keys of the database.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .args(&[MODE])
         .categories(CATEGORIES)
-        .complexity("O(N) where N is the number of keys in the selected database"),
-    run: Run::Write(flushdb),
+        .complexity("O(N) where N is the number of keys in the selected database")
+        .scope(DataScope::Database(ShardMerge::AllSucceeded)),
+    run: Run::Write(Propagation::BlindWrite, flushdb),
 };
 
 /// `FLUSHALL [ASYNC | SYNC]`
-pub(super) const FLUSHALL: Command = Command {
+const FLUSHALL: Command = Command {
     spec: Spec::new("flushall", Group::Server, "1.0.0", "Removes all keys of all databases.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .args(&[MODE])
         .categories(CATEGORIES)
-        .complexity("O(N) where N is the total number of keys in all databases"),
-    run: Run::Write(flushall),
+        .complexity("O(N) where N is the total number of keys in all databases")
+        .scope(DataScope::AllDatabases),
+    run: Run::Write(Propagation::BlindWrite, flushall),
 };
 
 /// `QUORIS.FLUSHSLOT slot`
 ///
 /// Proposed by the leader for `CLUSTER FLUSHSLOT`.
-pub(super) const FLUSH_SLOT: Command = Command {
+const FLUSH_SLOT: Command = Command {
     spec: Spec::new("quoris.flushslot", Group::Generic, "0.1.0", "Removes all keys of a slot.")
         .args(&[integer("slot")])
         .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
-    run: Run::Write(flush_slot),
+    run: Run::Write(Propagation::Values, flush_slot),
 };
 
 /// SWAPDB index1 index2
-pub(super) const SWAPDB: Command = Command {
+const SWAPDB: Command = Command {
     spec: Spec::new("swapdb", Group::Server, "4.0.0", "Swaps two databases.")
         .args(&[integer("index1"), integer("index2")])
         .flags(Flags::FAST)
-        .categories(CATEGORIES),
-    run: Run::Write(swapdb),
+        .categories(CATEGORIES)
+        .scope(DataScope::TwoDatabases),
+    run: Run::Write(Propagation::Rewritten(rewrite::swapdb), swapdb),
 };
 
 const INVALID_FIRST_DB: CommandError = CommandError::fixed("ERR invalid first DB index");

@@ -3,14 +3,16 @@
 use quoris_resp::Writer;
 
 use crate::command::context::ReadCx;
-use crate::command::spec::{Group, KeyAccess, Spec, key};
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, Traits, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::help;
 use crate::error::{CommandError, Result};
 use crate::keyspace::Entry;
 
+pub(super) const COMMANDS: &[Command] = &[OBJECT];
+
 /// OBJECT subcommand
-pub(super) const OBJECT: Command = Command {
+const OBJECT: Command = Command {
     spec: Spec::new("object", Group::Generic, "2.2.3", "Inspects the internals of a key's value.")
         .arity(-2),
     run: Run::Container(&[ENCODING, FREQ, HELP, IDLETIME, REFCOUNT]),
@@ -25,7 +27,8 @@ const ENCODING: Command = Command {
         "Returns the internal encoding of a value.",
     )
     .tips(&["nondeterministic_output"])
-    .sub_args(&[key("key").access(KeyAccess::PEEK)]),
+    .sub_args(&[key("key").access(KeyAccess::PEEK)])
+    .traits(Traits::NO_KEYMISS),
     run: Run::Read(encoding),
 };
 
@@ -38,13 +41,14 @@ const FREQ: Command = Command {
         "Returns the logarithmic access frequency counter of a key.",
     )
     .tips(&["nondeterministic_output"])
-    .sub_args(&[key("key").access(KeyAccess::PEEK)]),
+    .sub_args(&[key("key").access(KeyAccess::PEEK)])
+    .traits(Traits::NO_KEYMISS),
     run: Run::Read(freq),
 };
 
 /// OBJECT HELP
 const HELP: Command = Command {
-    spec: Spec::new("help", Group::Generic, "6.2.0", "Lists the subcommands.").sub_args(&[]),
+    spec: help::spec(Group::Generic, "6.2.0").flags(Flags::NONE),
     run: Run::Read(|_, _, reply| help::write(reply, HELP_TEXT)),
 };
 
@@ -57,7 +61,8 @@ const IDLETIME: Command = Command {
         "Returns the seconds since a key was last accessed.",
     )
     .tips(&["nondeterministic_output"])
-    .sub_args(&[key("key").access(KeyAccess::PEEK)]),
+    .sub_args(&[key("key").access(KeyAccess::PEEK)])
+    .traits(Traits::NO_KEYMISS),
     run: Run::Read(idletime),
 };
 
@@ -66,7 +71,8 @@ const REFCOUNT: Command = Command {
     spec: Spec::new("refcount", Group::Generic, "2.2.3", "Returns the reference count of a value.")
         .tips(&["nondeterministic_output"])
         .redis_difference("Always 1, because values are never shared between keys.")
-        .sub_args(&[key("key").access(KeyAccess::PEEK)]),
+        .sub_args(&[key("key").access(KeyAccess::PEEK)])
+        .traits(Traits::NO_KEYMISS),
     run: Run::Read(refcount),
 };
 

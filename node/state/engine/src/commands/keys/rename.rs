@@ -9,13 +9,16 @@ use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::{MemoryGrowth, logical_bytes};
 use crate::command::options::int32;
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, integer, key, token};
-use crate::command::{Args, Command, Run};
+use crate::command::propagation::rewrite;
+use crate::command::spec::{AcrossShards, Flags, Group, KeyAccess, Spec, integer, key, token};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{DB_OUT_OF_RANGE, NO_SUCH_KEY, Result, SAME_OBJECT, SYNTAX};
 use crate::keyspace::{Entry, Key};
 
+pub(super) const COMMANDS: &[Command] = &[RENAME, RENAMENX, COPY, MOVE];
+
 /// RENAME key newkey
-pub(super) const RENAME: Command = Command {
+const RENAME: Command = Command {
     spec: Spec::new(
         "rename",
         Group::Generic,
@@ -23,12 +26,13 @@ pub(super) const RENAME: Command = Command {
         "Renames a key, overwriting the destination.",
     )
     .args(&[key("key").access(KeyAccess::READ_DELETE), key("newkey").access(KeyAccess::OVERWRITE)])
-    .growth(MemoryGrowth::Unknown),
-    run: Run::Write(rename),
+    .growth(MemoryGrowth::Unknown)
+    .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::Rewritten(rewrite::rename), rename),
 };
 
 /// RENAMENX key newkey
-pub(super) const RENAMENX: Command = Command {
+const RENAMENX: Command = Command {
     spec: Spec::new(
         "renamenx",
         Group::Generic,
@@ -37,12 +41,13 @@ pub(super) const RENAMENX: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::READ_DELETE), key("newkey").access(KeyAccess::CREATE)])
     .flags(Flags::FAST)
-    .growth(MemoryGrowth::Unknown),
-    run: Run::Write(renamenx),
+    .growth(MemoryGrowth::Unknown)
+    .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::Rewritten(rewrite::rename), renamenx),
 };
 
 /// `COPY source destination [DB destination-db] [REPLACE]`
-pub(super) const COPY: Command = Command {
+const COPY: Command = Command {
     spec: Spec::new("copy", Group::Generic, "6.2.0", "Copies a value to another key.")
         .args(&[
             key("source").access(KeyAccess::READ),
@@ -52,17 +57,25 @@ pub(super) const COPY: Command = Command {
         ])
         .flags(Flags::DENYOOM)
         .complexity("O(N) worst case for collections, where N is the number of nested items. O(1) for string values.")
-    .growth(MemoryGrowth::CopiesSource),
-    run: Run::Write(copy),
+    .growth(MemoryGrowth::CopiesSource)
+        .across_shards(AcrossShards::Copy)
+        .target_database(copy_database_index),
+    run: Run::Write(Propagation::Rewritten(rewrite::copy), copy),
 };
 
 /// MOVE key db
-pub(super) const MOVE: Command = Command {
+const MOVE: Command = Command {
     spec: Spec::new("move", Group::Generic, "1.0.0", "Moves a key to another database.")
         .args(&[key("key").access(KeyAccess::READ_DELETE), integer("db")])
-        .flags(Flags::FAST),
-    run: Run::Write(move_key),
+        .flags(Flags::FAST)
+        .across_shards(AcrossShards::Copy)
+        .target_database(|_| Some(2)),
+    run: Run::Write(Propagation::Rewritten(rewrite::move_key), move_key),
 };
+
+fn copy_database_index(args: &Args<'_>) -> Option<usize> {
+    Some((3..args.len()).rfind(|index| args.is_keyword(*index, "db"))? + 1)
+}
 
 fn rename(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (from, to) = (cx.key(&args, 1), cx.key(&args, 2));

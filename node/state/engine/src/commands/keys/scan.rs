@@ -9,25 +9,30 @@ use quoris_types::Slot;
 
 use crate::command::context::ReadCx;
 use crate::command::options::{Keyword, cursor};
-use crate::command::spec::{Categories, Flags, Group, Spec, integer, pattern, string};
+use crate::command::spec::{
+    Categories, DataScope, Flags, Group, ShardMerge, Spec, integer, pattern, string,
+};
 use crate::command::{Args, Command, Run};
 use crate::commands::scanning::ScanOptions;
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Entry;
 use quoris_resp::glob::{self, Case};
 
+pub(super) const COMMANDS: &[Command] = &[KEYS, SCAN, RANDOMKEY, DBSIZE];
+
 /// KEYS pattern
-pub(super) const KEYS: Command = Command {
+const KEYS: Command = Command {
     spec: Spec::new("keys", Group::Generic, "1.0.0", "Lists all keys that match a pattern.")
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .args(&[pattern("pattern")])
         .categories(Categories::DANGEROUS)
-        .complexity("O(N) with N being the number of keys in the database."),
+        .complexity("O(N) with N being the number of keys in the database.")
+        .scope(DataScope::Database(ShardMerge::Concatenate)),
     run: Run::Read(keys),
 };
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-pub(super) const SCAN: Command = Command {
+const SCAN: Command = Command {
     spec: Spec::new("scan", Group::Generic, "2.8.0", "Iterates over the keys of the database.")
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .args(&[
@@ -36,26 +41,26 @@ pub(super) const SCAN: Command = Command {
             integer("count").after("COUNT").optional(),
             string("type").after("TYPE").optional(),
         ])
-        .complexity("O(1) for every call. O(N) for a complete iteration."),
+        .complexity("O(1) for every call. O(N) for a complete iteration.")
+        .scope(DataScope::Database(ShardMerge::Cursor)),
     run: Run::Read(scan),
 };
 
 /// RANDOMKEY
-pub(super) const RANDOMKEY: Command = Command {
-    spec: Spec::new("randomkey", Group::Generic, "1.0.0", "Returns a random key.").tips(&[
-        "request_policy:all_shards",
-        "response_policy:special",
-        "nondeterministic_output",
-    ]),
+const RANDOMKEY: Command = Command {
+    spec: Spec::new("randomkey", Group::Generic, "1.0.0", "Returns a random key.")
+        .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
+        .scope(DataScope::Database(ShardMerge::FirstNotNull)),
     run: Run::Read(randomkey),
 };
 
 /// DBSIZE
-pub(super) const DBSIZE: Command = Command {
+const DBSIZE: Command = Command {
     spec: Spec::new("dbsize", Group::Server, "1.0.0", "Counts the keys of the database.")
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .flags(Flags::FAST)
-        .categories(Categories::KEYSPACE),
+        .categories(Categories::KEYSPACE)
+        .scope(DataScope::Database(ShardMerge::Sum)),
     run: Run::Read(dbsize),
 };
 

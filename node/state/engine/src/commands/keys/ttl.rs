@@ -9,8 +9,10 @@ use crate::commands::expiry_options::TimeUnit;
 use crate::error::Result;
 use crate::keyspace::Entry;
 
+pub(super) const COMMANDS: &[Command] = &[TTL, PTTL, EXPIRETIME, PEXPIRETIME];
+
 /// TTL key
-pub(super) const TTL: Command = Command {
+const TTL: Command = Command {
     spec: Spec::new("ttl", Group::Generic, "1.0.0", "Returns the TTL of a key in seconds.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
@@ -19,13 +21,13 @@ pub(super) const TTL: Command = Command {
 };
 
 /// PTTL key
-pub(super) const PTTL: Command = Command {
+const PTTL: Command = Command {
     spec: TTL.spec.sibling("pttl", "2.6.0", "Returns the TTL of a key in milliseconds."),
     run: Run::Read(|cx, args, reply| reply_ttl(cx, args, reply, TimeUnit::Milliseconds)),
 };
 
 /// EXPIRETIME key
-pub(super) const EXPIRETIME: Command = Command {
+const EXPIRETIME: Command = Command {
     spec: Spec::new(
         "expiretime",
         Group::Generic,
@@ -38,7 +40,7 @@ pub(super) const EXPIRETIME: Command = Command {
 };
 
 /// PEXPIRETIME key
-pub(super) const PEXPIRETIME: Command = Command {
+const PEXPIRETIME: Command = Command {
     spec: Spec::new(
         "pexpiretime",
         Group::Generic,

@@ -3,25 +3,29 @@
 
 use quoris_resp::Writer;
 
-use super::move_one::move_element;
+use super::move_one::{lmove_across_shards, move_element};
 use super::parse_end;
 use super::pop::{pop_elements, pop_first_non_empty};
 use crate::command::context::WriteCx;
 use crate::command::growth::MemoryGrowth;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    Arg, Flags, Group, KeyAccess, ReplySize, Spec, double, integer, key, one_of, token,
+    AcrossShards, Arg, Flags, Group, Inspection, KeyAccess, ReplySize, Spec, double, integer, key,
+    one_of, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::blocking;
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::error::Result;
 use crate::types::{End, List};
 
+pub(super) const COMMANDS: &[Command] = &[BLPOP, BRPOP, BLMPOP, BLMOVE, BRPOPLPUSH];
+
 const FLAGS: Flags = Flags::BLOCKING;
 const SIDES: &[Arg] = &[token("left", "LEFT"), token("right", "RIGHT")];
 
 /// `BLPOP key [key …] timeout`
-pub(super) const BLPOP: Command = Command {
+const BLPOP: Command = Command {
     spec: Spec::new(
         "blpop",
         Group::List,
@@ -31,22 +35,27 @@ pub(super) const BLPOP: Command = Command {
     .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
     .complexity("O(N) where N is the number of provided keys.")
     .flags(FLAGS)
-    .reply_size(ReplySize::CountOption),
-    run: Run::Write(|cx, args, reply| pop_or_block(cx, &args, reply, End::Front)),
+    .reply_size(ReplySize::CountOption)
+    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: false })),
+    run: Run::Write(Propagation::Rewritten(rewrite::blocking_pop), |cx, args, reply| {
+        pop_or_block(cx, &args, reply, End::Front)
+    }),
 };
 
 /// `BRPOP key [key …] timeout`
-pub(super) const BRPOP: Command = Command {
+const BRPOP: Command = Command {
     spec: BLPOP.spec.sibling(
         "brpop",
         "2.0.0",
         "Removes and returns the last element of a list, blocking until one is available.",
     ),
-    run: Run::Write(|cx, args, reply| pop_or_block(cx, &args, reply, End::Back)),
+    run: Run::Write(Propagation::Rewritten(rewrite::blocking_pop), |cx, args, reply| {
+        pop_or_block(cx, &args, reply, End::Back)
+    }),
 };
 
 /// `BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]`
-pub(super) const BLMPOP: Command = Command {
+const BLMPOP: Command = Command {
     spec: Spec::new(
         "blmpop",
         Group::List,
@@ -63,12 +72,13 @@ pub(super) const BLMPOP: Command = Command {
     .complexity("O(N+M) where N is the number of keys and M the number of elements removed")
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::Unknown)
-    .reply_size(ReplySize::CountOption),
-    run: Run::Write(blmpop),
+    .reply_size(ReplySize::CountOption)
+    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true })),
+    run: Run::Write(Propagation::FromReply(rewrite::blocking_multi_pop), blmpop),
 };
 
 /// BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout
-pub(super) const BLMOVE: Command = Command {
+const BLMOVE: Command = Command {
     spec: Spec::new(
         "blmove",
         Group::List,
@@ -83,12 +93,13 @@ pub(super) const BLMOVE: Command = Command {
         double("timeout"),
     ])
     .flags(FLAGS.or(Flags::DENYOOM))
-    .reply_size(ReplySize::CountOption),
-    run: Run::Write(blmove),
+    .reply_size(ReplySize::CountOption)
+    .across_shards(AcrossShards::ByArguments(lmove_across_shards)),
+    run: Run::Write(Propagation::Rewritten(rewrite::blocking_move), blmove),
 };
 
 /// BRPOPLPUSH source destination timeout
-pub(super) const BRPOPLPUSH: Command = Command {
+const BRPOPLPUSH: Command = Command {
     spec: Spec::new(
         "brpoplpush",
         Group::List,
@@ -102,8 +113,12 @@ pub(super) const BRPOPLPUSH: Command = Command {
         double("timeout"),
     ])
     .flags(FLAGS.or(Flags::DENYOOM))
-    .reply_size(ReplySize::CountOption),
-    run: Run::Write(brpoplpush),
+    .reply_size(ReplySize::CountOption)
+    .across_shards(AcrossShards::Inspect(Inspection::MoveElement {
+        from_left: false,
+        to_left: true,
+    })),
+    run: Run::Write(Propagation::Rewritten(rewrite::blocking_move), brpoplpush),
 };
 
 fn pop_or_block(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {

@@ -17,31 +17,15 @@ use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
 use crate::types::{End, List, ListLimits};
 
-pub(super) const COMMANDS: &[Command] = &[
-    blocking::BLMOVE,
-    blocking::BLMPOP,
-    blocking::BLPOP,
-    blocking::BRPOP,
-    blocking::BRPOPLPUSH,
-    modify::LINSERT,
-    modify::LREM,
-    modify::LSET,
-    modify::LTRIM,
-    move_many::BLMOVEM,
-    move_many::LMOVEM,
-    pop::LMPOP,
-    pop::LPOP,
-    pop::RPOP,
-    position::LPOS,
-    push::LPUSH,
-    push::LPUSHX,
-    push::RPUSH,
-    push::RPUSHX,
-    range::LINDEX,
-    range::LLEN,
-    range::LRANGE,
-    move_one::LMOVE,
-    move_one::RPOPLPUSH,
+pub(super) const FILES: &[&[Command]] = &[
+    blocking::COMMANDS,
+    modify::COMMANDS,
+    move_many::COMMANDS,
+    move_one::COMMANDS,
+    pop::COMMANDS,
+    position::COMMANDS,
+    push::COMMANDS,
+    range::COMMANDS,
 ];
 
 /// Parses `LEFT` or `RIGHT`.

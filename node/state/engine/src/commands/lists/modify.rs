@@ -5,23 +5,27 @@ use quoris_resp::Writer;
 use super::{finish_removal, resolve_index, resolve_range};
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
-use crate::command::options;
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, integer, key, one_of, string, token};
+use crate::command::spec::{
+    Flags, Group, KeyAccess, Spec, Traits, integer, key, one_of, string, token,
+};
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::error::{INDEX_OUT_OF_RANGE, NO_SUCH_KEY, Result, SYNTAX};
 use crate::types::{End, List, ListLimits};
 
+pub(super) const COMMANDS: &[Command] = &[LSET, LINSERT, LREM, LTRIM];
+
 /// LSET key index element
-pub(super) const LSET: Command = Command {
+const LSET: Command = Command {
     spec: Spec::new("lset", Group::List, "1.0.0", "Replaces the element at an index of a list.")
         .args(&[key("key").access(KeyAccess::MODIFY), integer("index"), string("element")])
         .complexity("O(N) where N is the number of elements up to the index; O(1) at both ends")
         .flags(Flags::DENYOOM),
-    run: Run::Write(lset),
+    run: Run::Write(Propagation::Verbatim, lset),
 };
 
 /// LINSERT key BEFORE | AFTER pivot element
-pub(super) const LINSERT: Command = Command {
+const LINSERT: Command = Command {
     spec: Spec::new(
         "linsert",
         Group::List,
@@ -36,23 +40,24 @@ pub(super) const LINSERT: Command = Command {
     ])
     .complexity("O(N) where N is the number of elements up to the pivot")
     .flags(Flags::DENYOOM),
-    run: Run::Write(linsert),
+    run: Run::Write(Propagation::Verbatim, linsert),
 };
 
 /// LREM key count element
-pub(super) const LREM: Command = Command {
+const LREM: Command = Command {
     spec: Spec::new("lrem", Group::List, "1.0.0", "Removes occurrences of an element from a list.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), integer("count"), string("element")])
-        .complexity("O(N) where N is the length of the list"),
-    run: Run::Write(lrem),
+        .complexity("O(N) where N is the length of the list")
+        .traits(Traits::REWRITES_COLLECTION),
+    run: Run::Write(Propagation::Verbatim, lrem),
 };
 
 /// LTRIM key start stop
-pub(super) const LTRIM: Command = Command {
+const LTRIM: Command = Command {
     spec: Spec::new("ltrim", Group::List, "1.0.0", "Trims a list to a range of indexes.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), integer("start"), integer("stop")])
         .complexity("O(N) where N is the number of elements removed"),
-    run: Run::Write(ltrim),
+    run: Run::Write(Propagation::Verbatim, ltrim),
 };
 
 fn lset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

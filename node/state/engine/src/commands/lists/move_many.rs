@@ -7,14 +7,17 @@ use quoris_resp::Writer;
 use super::{finish_removal, parse_end, pop_event, push};
 use crate::command::context::WriteCx;
 use crate::command::growth::MemoryGrowth;
-use crate::command::options;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, token,
+    AcrossShards, Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, token,
 };
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::commands::blocking;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::types::{Element, End, List};
+
+pub(super) const COMMANDS: &[Command] = &[LMOVEM, BLMOVEM];
 
 const SIDES: &[Arg] = &[token("left", "LEFT"), token("right", "RIGHT")];
 const SOURCE: Arg = key("source").access(KeyAccess::READ_DELETE);
@@ -29,7 +32,7 @@ const COUNT_OPTIONS: Arg = block(
 .optional();
 
 /// `LMOVEM source destination LEFT | RIGHT LEFT | RIGHT [COUNT count | EXACTLY exactly OBO | BULK]`
-pub(super) const LMOVEM: Command = Command {
+const LMOVEM: Command = Command {
     spec: Spec::new("lmovem", Group::List, "8.10.0", "Moves elements from one list to another.")
         .args(&[
             SOURCE,
@@ -40,13 +43,14 @@ pub(super) const LMOVEM: Command = Command {
         ])
         .complexity("O(N) where N is the number of elements moved.")
         .flags(Flags::DENYOOM)
-        .growth(MemoryGrowth::Unknown),
-    run: Run::Write(lmovem),
+        .growth(MemoryGrowth::Unknown)
+        .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::FromReply(rewrite::lmovem), lmovem),
 };
 
 /// `BLMOVEM source destination LEFT | RIGHT LEFT | RIGHT timeout [COUNT count | EXACTLY exactly OBO
 /// | BULK]`
-pub(super) const BLMOVEM: Command = Command {
+const BLMOVEM: Command = Command {
     spec: Spec::new(
         "blmovem",
         Group::List,
@@ -63,8 +67,9 @@ pub(super) const BLMOVEM: Command = Command {
     ])
     .complexity("O(N) where N is the number of elements moved.")
     .flags(Flags::BLOCKING.or(Flags::DENYOOM))
-    .growth(MemoryGrowth::Unknown),
-    run: Run::Write(blmovem),
+    .growth(MemoryGrowth::Unknown)
+    .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::FromReply(rewrite::lmovem), blmovem),
 };
 
 const INVALID_COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");

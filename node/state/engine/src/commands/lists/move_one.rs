@@ -6,13 +6,17 @@ use quoris_resp::Writer;
 
 use super::{finish_removal, parse_end, pop_event, push};
 use crate::command::context::WriteCx;
-use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key, one_of, token};
-use crate::command::{Args, Command, Run};
+use crate::command::spec::{
+    AcrossShards, Flags, Group, Inspection, KeyAccess, ReplySize, Spec, key, one_of, token,
+};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 use crate::types::{Element, End, List, RemovedChunks};
 
+pub(super) const COMMANDS: &[Command] = &[LMOVE, RPOPLPUSH];
+
 /// LMOVE source destination LEFT | RIGHT LEFT | RIGHT
-pub(super) const LMOVE: Command = Command {
+const LMOVE: Command = Command {
     spec: Spec::new("lmove", Group::List, "6.2.0", "Moves an element from one list to another.")
         .args(&[
             key("source").access(KeyAccess::READ_DELETE),
@@ -21,12 +25,13 @@ pub(super) const LMOVE: Command = Command {
             one_of("whereto", &[token("left", "LEFT"), token("right", "RIGHT")]),
         ])
         .flags(Flags::DENYOOM)
-        .reply_size(ReplySize::CountOption),
-    run: Run::Write(lmove),
+        .reply_size(ReplySize::CountOption)
+        .across_shards(AcrossShards::ByArguments(lmove_across_shards)),
+    run: Run::Write(Propagation::Verbatim, lmove),
 };
 
 /// RPOPLPUSH source destination
-pub(super) const RPOPLPUSH: Command = Command {
+const RPOPLPUSH: Command = Command {
     spec: Spec::new(
         "rpoplpush",
         Group::List,
@@ -38,9 +43,25 @@ pub(super) const RPOPLPUSH: Command = Command {
         key("destination").access(KeyAccess::INSERT),
     ])
     .flags(Flags::DENYOOM)
-    .reply_size(ReplySize::CountOption),
-    run: Run::Write(|cx, args, reply| move_element(cx, &args, reply, End::Back, End::Front)),
+    .reply_size(ReplySize::CountOption)
+    .across_shards(AcrossShards::Inspect(Inspection::MoveElement {
+        from_left: false,
+        to_left: true,
+    })),
+    run: Run::Write(Propagation::Verbatim, |cx, args, reply| {
+        move_element(cx, &args, reply, End::Back, End::Front)
+    }),
 };
+
+pub(super) fn lmove_across_shards(args: &Args<'_>, _: usize) -> Option<AcrossShards> {
+    let is_left = |index| match &*args.keyword(index) {
+        b"left" => Some(true),
+        b"right" => Some(false),
+        _ => None,
+    };
+    let (from_left, to_left) = (is_left(3)?, is_left(4)?);
+    Some(AcrossShards::Inspect(Inspection::MoveElement { from_left, to_left }))
+}
 
 fn lmove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (from, to) = (parse_end(args.get(3))?, parse_end(args.get(4))?);

@@ -5,16 +5,21 @@ use quoris_resp::Writer;
 use super::{notify_removal, parse_end, pop_event};
 use crate::command::context::WriteCx;
 use crate::command::growth::MemoryGrowth;
-use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, token};
-use crate::command::{Args, Command, Run};
+use crate::command::propagation::rewrite;
+use crate::command::spec::{
+    AcrossShards, Flags, Group, Inspection, KeyAccess, ReplySize, Spec, integer, key, one_of, token,
+};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::elements;
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
 use crate::types::{Element, End, List, ListLimits};
 
+pub(super) const COMMANDS: &[Command] = &[LPOP, RPOP, LMPOP];
+
 /// `LPOP key [count]`
-pub(super) const LPOP: Command = Command {
+const LPOP: Command = Command {
     spec: Spec::new(
         "lpop",
         Group::List,
@@ -26,17 +31,21 @@ pub(super) const LPOP: Command = Command {
     .flags(Flags::FAST)
     .growth(MemoryGrowth::PoppedElementsInReply)
     .reply_size(ReplySize::CountArgument),
-    run: Run::Write(|cx, args, reply| pop(cx, &args, reply, "lpop", End::Front)),
+    run: Run::Write(Propagation::Verbatim, |cx, args, reply| {
+        pop(cx, &args, reply, "lpop", End::Front)
+    }),
 };
 
 /// `RPOP key [count]`
-pub(super) const RPOP: Command = Command {
+const RPOP: Command = Command {
     spec: LPOP.spec.sibling("rpop", "1.0.0", "Removes and returns the last elements of a list."),
-    run: Run::Write(|cx, args, reply| pop(cx, &args, reply, "rpop", End::Back)),
+    run: Run::Write(Propagation::Verbatim, |cx, args, reply| {
+        pop(cx, &args, reply, "rpop", End::Back)
+    }),
 };
 
 /// `LMPOP numkeys key [key …] LEFT | RIGHT [COUNT count]`
-pub(super) const LMPOP: Command = Command {
+const LMPOP: Command = Command {
     spec: Spec::new("lmpop", Group::List, "7.0.0", "Pops elements from the first non-empty list.")
         .args(&[
             integer("numkeys"),
@@ -47,8 +56,9 @@ pub(super) const LMPOP: Command = Command {
         .complexity("O(N+M) where N is the number of keys and M the number of elements removed")
         .flags(Flags::MOVABLE_KEYS)
         .growth(MemoryGrowth::Unknown)
-        .reply_size(ReplySize::CountOption),
-    run: Run::Write(lmpop),
+        .reply_size(ReplySize::CountOption)
+        .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true })),
+    run: Run::Write(Propagation::FromReply(rewrite::multi_pop), lmpop),
 };
 
 fn pop(

@@ -9,8 +9,10 @@ use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::types::{End, List};
 
+pub(super) const COMMANDS: &[Command] = &[LPOS];
+
 /// `LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]`
-pub(super) const LPOS: Command = Command {
+const LPOS: Command = Command {
     spec: Spec::new(
         "lpos",
         Group::List,

@@ -11,8 +11,10 @@ use crate::commands::elements;
 use crate::error::Result;
 use crate::types::List;
 
+pub(super) const COMMANDS: &[Command] = &[LLEN, LINDEX, LRANGE];
+
 /// LLEN key
-pub(super) const LLEN: Command = Command {
+const LLEN: Command = Command {
     spec: Spec::new("llen", Group::List, "1.0.0", "Counts the elements of a list.")
         .args(&[key("key").access(KeyAccess::PEEK)])
         .flags(Flags::FAST),
@@ -20,7 +22,7 @@ pub(super) const LLEN: Command = Command {
 };
 
 /// LINDEX key index
-pub(super) const LINDEX: Command = Command {
+const LINDEX: Command = Command {
     spec: Spec::new("lindex", Group::List, "1.0.0", "Returns the element at an index of a list.")
         .args(&[key("key"), integer("index")])
         .complexity("O(N) where N is the number of elements up to the index; O(1) at both ends")
@@ -29,7 +31,7 @@ pub(super) const LINDEX: Command = Command {
 };
 
 /// LRANGE key start stop
-pub(super) const LRANGE: Command = Command {
+const LRANGE: Command = Command {
     spec: Spec::new("lrange", Group::List, "1.0.0", "Returns the elements between two indexes.")
         .args(&[key("key"), integer("start"), integer("stop")])
         .complexity("O(S+N) where S is the distance from the nearer end and N the number returned")

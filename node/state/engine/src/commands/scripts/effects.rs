@@ -7,9 +7,11 @@ use quoris_resp::Writer;
 use crate::command::context::WriteCx;
 use crate::command::effects::Effect;
 use crate::command::scripting::{Script, Sha};
-use crate::command::spec::{Flags, Group, Spec, one_of, string, token};
-use crate::command::{Args, Command, Run};
+use crate::command::spec::{Flags, Group, ScriptRole, Spec, Traits, one_of, string, token};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{Result, SYNTAX};
+
+pub(super) const COMMANDS: &[Command] = &[CACHE, PUBLISH];
 
 const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 
@@ -23,8 +25,9 @@ pub(crate) const CACHE: Command = Command {
             string("source"),
             string("sha1").optional().multiple(),
         ])
-        .flags(FLAGS),
-    run: Run::Write(cache),
+        .flags(FLAGS)
+        .script_role(ScriptRole::Caches),
+    run: Run::Write(Propagation::Skip, cache),
 };
 
 /// `QUORIS.PUBLISH <PUBLISH | SPUBLISH> channel message`
@@ -35,8 +38,9 @@ pub(crate) const PUBLISH: Command = Command {
             string("channel"),
             string("message"),
         ])
-        .flags(FLAGS),
-    run: Run::Write(publish),
+        .flags(FLAGS)
+        .traits(Traits::PUBLISHES),
+    run: Run::Write(Propagation::Skip, publish),
 };
 
 fn cache(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

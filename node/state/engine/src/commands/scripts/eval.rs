@@ -16,7 +16,9 @@ use crate::command::scripting::{
     NO_REPLICAS, READ_ONLY_REPLICA, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags,
     ScriptHost, ScriptParams, Sha,
 };
-use crate::command::spec::{Arg, Flags, Group, Spec, integer, key, string};
+use crate::command::spec::{
+    AcrossShards, Arg, Flags, Group, ScriptRole, Spec, integer, key, string,
+};
 use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, NOT_INTEGER, Result};
 use crate::settings::Settings;
@@ -27,21 +29,26 @@ pub(in crate::commands) const FLAGS: Flags = Flags::NOSCRIPT
     .or(Flags::NO_MANDATORY_KEYS)
     .or(Flags::MOVABLE_KEYS);
 
+pub(super) const COMMANDS: &[Command] = &[EVAL, EVALSHA, EVAL_RO, EVALSHA_RO];
+
 const KEYS_AND_ARGS: [Arg; 3] =
     [integer("numkeys"), key("key").optional().multiple(), string("arg").optional().multiple()];
 
 /// `EVAL script numkeys [key ...] [arg ...]`
-pub(super) const EVAL: Command = Command {
+const EVAL: Command = Command {
     spec: Spec::new("eval", Group::Scripting, "2.6.0", "Executes a Lua script.")
         .args(&[string("script"), KEYS_AND_ARGS[0], KEYS_AND_ARGS[1], KEYS_AND_ARGS[2]])
         .complexity("Depends on the script that is executed.")
         .flags(FLAGS)
-        .growth(MemoryGrowth::Unknown),
+        .growth(MemoryGrowth::Unknown)
+        .across_shards(AcrossShards::Copy)
+        .script_role(ScriptRole::RunsSource)
+        .read_variant(&EVAL_RO),
     run: Run::Script(eval),
 };
 
 /// `EVALSHA sha1 numkeys [key ...] [arg ...]`
-pub(super) const EVALSHA: Command = Command {
+const EVALSHA: Command = Command {
     spec: Spec::new(
         "evalsha",
         Group::Scripting,
@@ -51,24 +58,29 @@ pub(super) const EVALSHA: Command = Command {
     .args(&[string("sha1"), KEYS_AND_ARGS[0], KEYS_AND_ARGS[1], KEYS_AND_ARGS[2]])
     .complexity("Depends on the script that is executed.")
     .flags(FLAGS)
-    .growth(MemoryGrowth::Unknown),
+    .growth(MemoryGrowth::Unknown)
+    .across_shards(AcrossShards::Copy)
+    .script_role(ScriptRole::RunsDigest)
+    .read_variant(&EVALSHA_RO),
     run: Run::Script(evalsha),
 };
 
 /// `EVAL_RO` script numkeys [key ...] [arg ...]
-pub(super) const EVAL_RO: Command = Command {
+const EVAL_RO: Command = Command {
     spec: Spec::new("eval_ro", Group::Scripting, "7.0.0", "Executes a read-only Lua script.")
         .args(&[string("script"), KEYS_AND_ARGS[0], KEYS_AND_ARGS[1], KEYS_AND_ARGS[2]])
         .complexity("Depends on the script that is executed.")
         .redis_difference(
             "Runs as a read, so the script is cached for `EVALSHA_RO` only on this node.",
         )
-        .flags(FLAGS),
+        .flags(FLAGS)
+        .across_shards(AcrossShards::Copy)
+        .script_role(ScriptRole::RunsSource),
     run: Run::Read(eval_ro),
 };
 
 /// `EVALSHA_RO` sha1 numkeys [key ...] [arg ...]
-pub(super) const EVALSHA_RO: Command = Command {
+const EVALSHA_RO: Command = Command {
     spec: Spec::new(
         "evalsha_ro",
         Group::Scripting,
@@ -77,7 +89,9 @@ pub(super) const EVALSHA_RO: Command = Command {
     )
     .args(&[string("sha1"), KEYS_AND_ARGS[0], KEYS_AND_ARGS[1], KEYS_AND_ARGS[2]])
     .complexity("Depends on the script that is executed.")
-    .flags(FLAGS),
+    .flags(FLAGS)
+    .across_shards(AcrossShards::Copy)
+    .script_role(ScriptRole::RunsDigest),
     run: Run::Read(evalsha_ro),
 };
 

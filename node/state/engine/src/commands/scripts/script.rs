@@ -11,15 +11,19 @@ use super::effects::CACHE;
 use super::eval::compile;
 use crate::command::context::{ReadCx, ScriptCx, WriteCx};
 use crate::command::growth::MemoryGrowth;
-use crate::command::options;
 use crate::command::scripting::{Script, Sha};
-use crate::command::spec::{Flags, Group, Spec, one_of, string, token};
+use crate::command::spec::{
+    DataScope, Flags, Group, ScriptRole, ShardMerge, Spec, one_of, string, token,
+};
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::commands::{FLUSH_MODE, help};
 use crate::error::{CommandError, Result};
 
+pub(super) const COMMANDS: &[Command] = &[SCRIPT];
+
 /// SCRIPT subcommand
-pub(super) const SCRIPT: Command = Command {
+const SCRIPT: Command = Command {
     spec: Spec::new("script", Group::Scripting, "2.6.0", "Manages the script cache.").arity(-2),
     run: Run::Container(&[DEBUG, EXISTS, FLUSH, HELP, KILL, LOAD, SHOW]),
 };
@@ -33,7 +37,8 @@ const DEBUG: Command = Command {
         "Sets the script debug mode. Only NO is supported.",
     )
     .sub_args(&[one_of("mode", &[token("yes", "YES"), token("sync", "SYNC"), token("no", "NO")])])
-    .flags(Flags::NOSCRIPT),
+    .flags(Flags::NOSCRIPT)
+    .scope(DataScope::AnyShard),
     run: Run::Read(debug),
 };
 
@@ -43,12 +48,19 @@ const EXISTS: Command = Command {
         .sub_args(&[string("sha1").multiple()])
         .complexity("O(N) with N being the number of scripts to check (so checking a single script is an O(1) operation).")
         .flags(Flags::NOSCRIPT)
-        .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"]),
+        .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
+        .scope(DataScope::AllShards(ShardMerge::LogicalAnd))
+        .script_role(ScriptRole::LooksUp),
     run: Run::Read(exists),
 };
 
 /// `SCRIPT FLUSH [ASYNC | SYNC]`
-pub(super) const FLUSH: Command = Command {
+const FLUSH: Command = Command {
+    spec: FLUSH_LOCAL.spec.read_variant(&FLUSH_LOCAL),
+    run: Run::Write(Propagation::Skip, flush),
+};
+
+const FLUSH_LOCAL: Command = Command {
     spec: Spec::new("flush", Group::Scripting, "2.6.0", "Removes all scripts from the cache.")
         .sub_args(&[FLUSH_MODE])
         .complexity("O(N) with N being the number of scripts in cache")
@@ -57,8 +69,10 @@ pub(super) const FLUSH: Command = Command {
              on that node.",
         )
         .flags(Flags::NOSCRIPT)
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-    run: Run::Write(flush),
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .scope(DataScope::AllShards(ShardMerge::AllSucceeded))
+        .script_role(ScriptRole::Flushes),
+    run: Run::Read(flush_local),
 };
 
 /// SCRIPT HELP
@@ -72,12 +86,17 @@ const KILL: Command = Command {
     spec: Spec::new("kill", Group::Scripting, "2.6.0", "Terminates the running script.").redis_difference("A script that has written is killed too. Its writes are rolled back, which can cost a failover.")
         .sub_args(&[])
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
-        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
+        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
+        .scope(DataScope::Node)
+        .script_role(ScriptRole::Kills),
     run: Run::Read(kill),
 };
 
 /// SCRIPT LOAD script
-pub(super) const LOAD: Command = Command {
+const LOAD: Command =
+    Command { spec: LOAD_LOCAL.spec.read_variant(&LOAD_LOCAL), run: Run::Script(load) };
+
+const LOAD_LOCAL: Command = Command {
     spec: Spec::new("load", Group::Scripting, "2.6.0", "Loads a script into the cache.")
         .sub_args(&[string("script")])
         .complexity("O(N) with N being the length in bytes of the script body.")
@@ -86,15 +105,18 @@ pub(super) const LOAD: Command = Command {
         )
         .flags(Flags::NOSCRIPT.or(Flags::STALE))
         .growth(MemoryGrowth::Unknown)
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-    run: Run::Script(load),
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .scope(DataScope::AllShards(ShardMerge::AllSucceeded))
+        .script_role(ScriptRole::Loads),
+    run: Run::Read(load_local),
 };
 
 /// SCRIPT SHOW sha1
 const SHOW: Command = Command {
     spec: Spec::new("show", Group::Scripting, "8.0.0", "Returns the source of a cached script.")
         .sub_args(&[string("sha1")])
-        .flags(Flags::NOSCRIPT),
+        .flags(Flags::NOSCRIPT)
+        .scope(DataScope::AllShards(ShardMerge::OneSucceeded)),
     run: Run::Read(show),
 };
 
@@ -146,7 +168,7 @@ fn exists(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         let is_cached = Sha::parse(arg).is_some_and(|sha| {
             cx.scripting.cache.get(&sha).is_some()
                 || cx.scripting.local_cache.borrow().is_pinned(&sha)
-                || cx.scripting.declares_no_writes("evalsha", arg)
+                || cx.scripting.declares_no_writes(ScriptRole::RunsDigest, arg)
         });
         reply.integer(is_cached.into());
     }
@@ -176,7 +198,7 @@ fn load(cx: &mut ScriptCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 }
 
 /// `SCRIPT LOAD` into this node's local cache, without replication.
-pub(super) fn load_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn load_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let script = Rc::new(Script::new(&args[2])?);
     compile(&mut *cx.scripting.borrow_host()?, &script)?;
     reply.bulk(&script.sha.hex());
@@ -185,7 +207,7 @@ pub(super) fn load_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>
 }
 
 /// `SCRIPT FLUSH` of this node's local cache, without replication.
-pub(super) fn flush_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+fn flush_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     options::check_flush_mode(&args, 2, INVALID_FLUSH_MODE)?;
     cx.scripting.local_cache.take();
     reply.ok();

@@ -5,16 +5,19 @@ use quoris_resp::Writer;
 use super::{MEMBERS, limits};
 use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, one_of, token};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::element_expiry_options::{ONE_EXPIRY_OR_KEEPTTL, OptionSyntax, Options};
 use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
 use crate::error::{CommandError, Result};
 use crate::types::{Element, Set};
 
+pub(super) const COMMANDS: &[Command] = &[SADDEX];
+
 /// `SADDEX key [MNX | MXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT
 /// unix-time-milliseconds | KEEPTTL] MEMBERS nummembers member [member …]`
-pub(super) const SADDEX: Command = Command {
+const SADDEX: Command = Command {
     spec: Spec::new(
         "saddex",
         Group::Set,
@@ -29,7 +32,7 @@ pub(super) const SADDEX: Command = Command {
     ])
     .complexity("O(N) where N is the number of members being added.")
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(saddex),
+    run: Run::Write(Propagation::Rewritten(rewrite::saddex), saddex),
 };
 
 const SADDEX_SYNTAX: OptionSyntax = OptionSyntax {

@@ -10,33 +10,38 @@ use super::limits;
 use crate::command::context::{Expiry, ReadCx, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, key};
-use crate::command::{Args, Command, Run};
+use crate::command::spec::{AcrossShards, Flags, Group, KeyAccess, Spec, Traits, key};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::elements;
 use crate::error::Result;
 use crate::keyspace::Value;
 use crate::types::SetLimits;
 
+pub(super) const COMMANDS: &[Command] =
+    &[SINTER, SUNION, SDIFF, SINTERSTORE, SUNIONSTORE, SDIFFSTORE];
+
 /// `SINTER key [key …]`
-pub(super) const SINTER: Command = Command {
+const SINTER: Command = Command {
     spec: Spec::new("sinter", Group::Set, "1.0.0", "Returns the intersection of sets.")
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key").multiple()])
-        .complexity("O(N*M) worst case, N being the size of the smallest of M sets"),
+        .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
+        .across_shards(AcrossShards::Copy),
     run: Run::Read(|cx, args, reply| combine_and_reply(cx, &args, reply, Operation::Intersection)),
 };
 
 /// `SUNION key [key …]`
-pub(super) const SUNION: Command = Command {
+const SUNION: Command = Command {
     spec: Spec::new("sunion", Group::Set, "1.0.0", "Returns the union of sets.")
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key").multiple()])
-        .complexity("O(N) where N is the number of members of all sets"),
+        .complexity("O(N) where N is the number of members of all sets")
+        .across_shards(AcrossShards::Copy),
     run: Run::Read(|cx, args, reply| combine_and_reply(cx, &args, reply, Operation::Union)),
 };
 
 /// `SDIFF key [key …]`
-pub(super) const SDIFF: Command = Command {
+const SDIFF: Command = Command {
     spec: SUNION.spec.sibling(
         "sdiff",
         "1.0.0",
@@ -46,7 +51,7 @@ pub(super) const SDIFF: Command = Command {
 };
 
 /// `SINTERSTORE destination key [key …]`
-pub(super) const SINTERSTORE: Command = Command {
+const SINTERSTORE: Command = Command {
     spec: Spec::new(
         "sinterstore",
         Group::Set,
@@ -59,14 +64,15 @@ pub(super) const SINTERSTORE: Command = Command {
     ])
     .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
     .flags(Flags::DENYOOM)
-    .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(|cx, args, reply| {
+    .growth(MemoryGrowth::SubsetOfSources)
+    .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::Values, |cx, args, reply| {
         combine_and_store(cx, &args, reply, Operation::Intersection, "sinterstore")
     }),
 };
 
 /// `SUNIONSTORE destination key [key …]`
-pub(super) const SUNIONSTORE: Command = Command {
+const SUNIONSTORE: Command = Command {
     spec: Spec::new("sunionstore", Group::Set, "1.0.0", "Stores the union of sets in a key.")
         .args(&[
             key("destination").access(KeyAccess::OVERWRITE),
@@ -74,20 +80,21 @@ pub(super) const SUNIONSTORE: Command = Command {
         ])
         .complexity("O(N) where N is the number of members of all sets")
         .flags(Flags::DENYOOM)
-        .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(|cx, args, reply| {
+        .growth(MemoryGrowth::SubsetOfSources)
+        .across_shards(AcrossShards::Copy)
+        .traits(Traits::STORES_UNION),
+    run: Run::Write(Propagation::Values, |cx, args, reply| {
         combine_and_store(cx, &args, reply, Operation::Union, "sunionstore")
     }),
 };
 
 /// `SDIFFSTORE destination key [key …]`
-pub(super) const SDIFFSTORE: Command = Command {
-    spec: SUNIONSTORE.spec.sibling(
-        "sdiffstore",
-        "1.0.0",
-        "Stores the difference of sets in a key.",
-    ),
-    run: Run::Write(|cx, args, reply| {
+const SDIFFSTORE: Command = Command {
+    spec: SINTERSTORE
+        .spec
+        .sibling("sdiffstore", "1.0.0", "Stores the difference of sets in a key.")
+        .complexity(SUNIONSTORE.spec.complexity),
+    run: Run::Write(Propagation::Values, |cx, args, reply| {
         combine_and_store(cx, &args, reply, Operation::Difference, "sdiffstore")
     }),
 };

@@ -7,16 +7,18 @@ use quoris_resp::Writer;
 use super::algebra::Operation;
 use crate::command::context::ReadCx;
 use crate::command::options;
-use crate::command::spec::{Arg, Flags, Group, Spec, integer, key, token};
+use crate::command::spec::{AcrossShards, Arg, Flags, Group, Spec, integer, key, token};
 use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::types::hyperloglog::HyperLogLog;
 use crate::types::{Members, SetLimits};
 
+pub(super) const COMMANDS: &[Command] = &[SINTERCARD, SUNIONCARD, SDIFFCARD];
+
 const LIMIT: Arg = integer("limit").after("LIMIT").optional();
 
 /// `SINTERCARD numkeys key [key …] [LIMIT limit]`
-pub(super) const SINTERCARD: Command = Command {
+const SINTERCARD: Command = Command {
     spec: Spec::new(
         "sintercard",
         Group::Set,
@@ -25,14 +27,15 @@ pub(super) const SINTERCARD: Command = Command {
     )
     .args(&[integer("numkeys"), key("key").multiple(), LIMIT])
     .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
-    .flags(Flags::MOVABLE_KEYS),
+    .flags(Flags::MOVABLE_KEYS)
+    .across_shards(AcrossShards::Copy),
     run: Run::Read(|cx, args, reply| reply_cardinality(cx, &args, reply, Operation::Intersection)),
 };
 
 /// `SUNIONCARD numkeys key [key …] [APPROX] [LIMIT limit]`
 ///
 /// Added in Redis 8.10, as was `SDIFFCARD`.
-pub(super) const SUNIONCARD: Command = Command {
+const SUNIONCARD: Command = Command {
     spec: Spec::new(
         "sunioncard",
         Group::Set,
@@ -41,12 +44,13 @@ pub(super) const SUNIONCARD: Command = Command {
     )
     .args(&[integer("numkeys"), key("key").multiple(), token("approx", "APPROX").optional(), LIMIT])
     .complexity("O(N) where N is the number of members of all sets")
-    .flags(Flags::MOVABLE_KEYS),
+    .flags(Flags::MOVABLE_KEYS)
+    .across_shards(AcrossShards::Copy),
     run: Run::Read(|cx, args, reply| reply_cardinality(cx, &args, reply, Operation::Union)),
 };
 
 /// `SDIFFCARD numkeys key [key …] [LIMIT limit]`
-pub(super) const SDIFFCARD: Command = Command {
+const SDIFFCARD: Command = Command {
     spec: Spec::new(
         "sdiffcard",
         Group::Set,
@@ -55,7 +59,8 @@ pub(super) const SDIFFCARD: Command = Command {
     )
     .args(&[integer("numkeys"), key("key").multiple(), LIMIT])
     .complexity("O(N) where N is the number of members of all sets")
-    .flags(Flags::MOVABLE_KEYS),
+    .flags(Flags::MOVABLE_KEYS)
+    .across_shards(AcrossShards::Copy),
     run: Run::Read(|cx, args, reply| reply_cardinality(cx, &args, reply, Operation::Difference)),
 };
 

@@ -9,8 +9,10 @@ use crate::commands::elements;
 use crate::error::Result;
 use crate::types::Members;
 
+pub(super) const COMMANDS: &[Command] = &[SMEMBERS, SISMEMBER, SMISMEMBER, SCARD];
+
 /// SMEMBERS key
-pub(super) const SMEMBERS: Command = Command {
+const SMEMBERS: Command = Command {
     spec: Spec::new("smembers", Group::Set, "1.0.0", "Returns all members of a set.")
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key")])
@@ -20,7 +22,7 @@ pub(super) const SMEMBERS: Command = Command {
 };
 
 /// SISMEMBER key member
-pub(super) const SISMEMBER: Command = Command {
+const SISMEMBER: Command = Command {
     spec: Spec::new("sismember", Group::Set, "1.0.0", "Checks whether a member belongs to a set.")
         .args(&[key("key").access(KeyAccess::PEEK), string("member")])
         .flags(Flags::FAST),
@@ -28,7 +30,7 @@ pub(super) const SISMEMBER: Command = Command {
 };
 
 /// `SMISMEMBER key member [member …]`
-pub(super) const SMISMEMBER: Command = Command {
+const SMISMEMBER: Command = Command {
     spec: Spec::new(
         "smismember",
         Group::Set,
@@ -42,7 +44,7 @@ pub(super) const SMISMEMBER: Command = Command {
 };
 
 /// SCARD key
-pub(super) const SCARD: Command = Command {
+const SCARD: Command = Command {
     spec: Spec::new("scard", Group::Set, "1.0.0", "Counts the members of a set.")
         .args(&[key("key").access(KeyAccess::PEEK)])
         .flags(Flags::FAST),

@@ -16,36 +16,16 @@ use crate::command::context::WriteCx;
 use crate::command::spec::{Arg, block, integer, string};
 use crate::types::SetLimits;
 
-pub(super) const COMMANDS: &[Command] = &[
-    addex::SADDEX,
-    cardinality::SDIFFCARD,
-    cardinality::SINTERCARD,
-    cardinality::SUNIONCARD,
-    modify::SADD,
-    modify::SMOVE,
-    modify::SREM,
-    algebra_commands::SDIFF,
-    algebra_commands::SDIFFSTORE,
-    algebra_commands::SINTER,
-    algebra_commands::SINTERSTORE,
-    algebra_commands::SUNION,
-    algebra_commands::SUNIONSTORE,
-    members::SCARD,
-    members::SISMEMBER,
-    members::SMEMBERS,
-    members::SMISMEMBER,
-    random::SPOP,
-    random::SRANDMEMBER,
-    scan::SSCAN,
-    expire::SEXPIRE,
-    expire::SEXPIREAT,
-    ttl::SEXPIRETIME,
-    expire::SPERSIST,
-    expire::SPEXPIRE,
-    expire::SPEXPIREAT,
-    ttl::SPEXPIRETIME,
-    ttl::SPTTL,
-    ttl::STTL,
+pub(super) const FILES: &[&[Command]] = &[
+    addex::COMMANDS,
+    algebra_commands::COMMANDS,
+    cardinality::COMMANDS,
+    expire::COMMANDS,
+    members::COMMANDS,
+    modify::COMMANDS,
+    random::COMMANDS,
+    scan::COMMANDS,
+    ttl::COMMANDS,
 ];
 
 /// `MEMBERS nummembers member [member …]`

@@ -6,13 +6,15 @@ use super::limits;
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::spec::{AcrossShards, Flags, Group, Inspection, KeyAccess, Spec, key, string};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 use crate::types::{Element, Set};
 
+pub(super) const COMMANDS: &[Command] = &[SADD, SREM, SMOVE];
+
 /// `SADD key member [member …]`
-pub(super) const SADD: Command = Command {
+const SADD: Command = Command {
     spec: Spec::new(
         "sadd",
         Group::Set,
@@ -22,11 +24,11 @@ pub(super) const SADD: Command = Command {
     .args(&[key("key").access(KeyAccess::INSERT), string("member").multiple()])
     .complexity("O(N) where N is the number of specified members")
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(sadd),
+    run: Run::Write(Propagation::Verbatim, sadd),
 };
 
 /// `SREM key member [member …]`
-pub(super) const SREM: Command = Command {
+const SREM: Command = Command {
     spec: Spec::new(
         "srem",
         Group::Set,
@@ -36,11 +38,11 @@ pub(super) const SREM: Command = Command {
     .args(&[key("key").access(KeyAccess::DELETE_PART), string("member").multiple()])
     .complexity("O(N) where N is the number of specified members")
     .flags(Flags::FAST),
-    run: Run::Write(srem),
+    run: Run::Write(Propagation::Verbatim, srem),
 };
 
 /// SMOVE source destination member
-pub(super) const SMOVE: Command = Command {
+const SMOVE: Command = Command {
     spec: Spec::new("smove", Group::Set, "1.0.0", "Moves a member from one set to another.")
         .args(&[
             key("source").access(KeyAccess::READ_DELETE),
@@ -48,8 +50,9 @@ pub(super) const SMOVE: Command = Command {
             string("member"),
         ])
         .flags(Flags::FAST)
-        .growth(MemoryGrowth::Unknown),
-    run: Run::Write(smove),
+        .growth(MemoryGrowth::Unknown)
+        .across_shards(AcrossShards::Inspect(Inspection::MoveMember)),
+    run: Run::Write(Propagation::Verbatim, smove),
 };
 
 fn sadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -5,19 +5,22 @@ use quoris_resp::Writer;
 use crate::command::context::{ReadCx, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
-use crate::command::options;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key};
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::commands::elements;
 use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, Result, SYNTAX};
 use crate::types::Set;
+
+pub(super) const COMMANDS: &[Command] = &[SPOP, SRANDMEMBER];
 
 /// When `SPOP` removes at least this many times as many members as remain, Redis rebuilds the set,
 /// which can change its encoding.
 const REBUILD_RATIO: usize = 5;
 
 /// `SPOP key [count]`
-pub(super) const SPOP: Command = Command {
+const SPOP: Command = Command {
     spec: Spec::new("spop", Group::Set, "1.0.0", "Removes and returns random members of a set.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
@@ -25,11 +28,11 @@ pub(super) const SPOP: Command = Command {
         .flags(Flags::FAST)
         .growth(MemoryGrowth::PoppedElementsInReply)
         .reply_size(ReplySize::CountArgument),
-    run: Run::Write(spop),
+    run: Run::Write(Propagation::FromReply(rewrite::spop), spop),
 };
 
 /// `SRANDMEMBER key [count]`
-pub(super) const SRANDMEMBER: Command = Command {
+const SRANDMEMBER: Command = Command {
     spec: Spec::new("srandmember", Group::Set, "1.0.0", "Returns random members of a set.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key"), integer("count").optional()])

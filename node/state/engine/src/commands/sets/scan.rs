@@ -10,8 +10,10 @@ use crate::commands::{elements, scanning};
 use crate::error::Result;
 use crate::types::Encoding;
 
+pub(super) const COMMANDS: &[Command] = &[SSCAN];
+
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
-pub(super) const SSCAN: Command = Command {
+const SSCAN: Command = Command {
     spec: scanning::spec("sscan", Group::Set, "Iterates over the members of a set.").args(&[
         scanning::KEY,
         scanning::CURSOR,

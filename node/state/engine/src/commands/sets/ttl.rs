@@ -7,11 +7,13 @@ use crate::commands::element_expiry::reply_ttls;
 use crate::commands::expiry_options::TimeUnit;
 use crate::types::Set;
 
+pub(super) const COMMANDS: &[Command] = &[STTL, SPTTL, SEXPIRETIME, SPEXPIRETIME];
+
 const KEY: Arg = key("key").access(KeyAccess::READ);
 const COMPLEXITY: &str = "O(N) where N is the number of specified members";
 
 /// `STTL key MEMBERS nummembers member [member …]`
-pub(super) const STTL: Command = Command {
+const STTL: Command = Command {
     spec: Spec::new("sttl", Group::Set, "8.12.0", "Returns the TTL of set members in seconds.")
         .tips(&["nondeterministic_output"])
         .args(&[KEY, MEMBERS])
@@ -21,13 +23,13 @@ pub(super) const STTL: Command = Command {
 };
 
 /// `SPTTL key MEMBERS nummembers member [member …]`
-pub(super) const SPTTL: Command = Command {
+const SPTTL: Command = Command {
     spec: STTL.spec.sibling("spttl", "8.12.0", "Returns the TTL of set members in milliseconds."),
     run: Run::Read(|cx, args, reply| reply_ttls::<Set>(cx, args, reply, TimeUnit::Milliseconds)),
 };
 
 /// `SEXPIRETIME key MEMBERS nummembers member [member …]`
-pub(super) const SEXPIRETIME: Command = Command {
+const SEXPIRETIME: Command = Command {
     spec: Spec::new(
         "sexpiretime",
         Group::Set,
@@ -41,7 +43,7 @@ pub(super) const SEXPIRETIME: Command = Command {
 };
 
 /// `SPEXPIRETIME key MEMBERS nummembers member [member …]`
-pub(super) const SPEXPIRETIME: Command = Command {
+const SPEXPIRETIME: Command = Command {
     spec: SEXPIRETIME.spec.sibling(
         "spexpiretime",
         "8.12.0",

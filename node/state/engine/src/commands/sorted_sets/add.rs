@@ -4,14 +4,16 @@ use quoris_resp::Writer;
 
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
-use crate::command::options;
 use crate::command::spec::{
     Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, string, token,
 };
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::Key;
 use crate::types::{SortedSet, SortedSetLimits};
+
+pub(super) const COMMANDS: &[Command] = &[ZADD, ZINCRBY];
 
 /// `NX` only adds members, and `XX` only updates them.
 pub(in crate::commands) const CONDITION: Arg =
@@ -20,7 +22,7 @@ pub(in crate::commands) const CONDITION: Arg =
 pub(in crate::commands) const CHANGE: Arg = token("change", "CH").optional();
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]`
-pub(super) const ZADD: Command = Command {
+const ZADD: Command = Command {
     spec: Spec::new(
         "zadd",
         Group::SortedSet,
@@ -37,11 +39,11 @@ pub(super) const ZADD: Command = Command {
     ])
     .complexity("O(log N) for each member")
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(|cx, args, reply| zadd(cx, args, reply, false)),
+    run: Run::Write(Propagation::Verbatim, |cx, args, reply| zadd(cx, args, reply, false)),
 };
 
 /// ZINCRBY key increment member
-pub(super) const ZINCRBY: Command = Command {
+const ZINCRBY: Command = Command {
     spec: Spec::new(
         "zincrby",
         Group::SortedSet,
@@ -51,7 +53,7 @@ pub(super) const ZINCRBY: Command = Command {
     .args(&[key("key").access(KeyAccess::UPDATE), integer("increment"), string("member")])
     .complexity("O(log N)")
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(|cx, args, reply| zadd(cx, args, reply, true)),
+    run: Run::Write(Propagation::Verbatim, |cx, args, reply| zadd(cx, args, reply, true)),
 };
 
 const NX_AND_XX: CommandError =

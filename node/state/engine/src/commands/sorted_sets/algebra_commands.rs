@@ -11,11 +11,14 @@ use super::{write_members_header, write_scored_member};
 use crate::command::context::{ReadCx, WriteCx};
 use crate::command::growth::{MemoryGrowth, SizeMeter};
 use crate::command::spec::{
-    Arg, Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token,
+    AcrossShards, Arg, Flags, Group, KeyAccess, Spec, Traits, double, integer, key, one_of, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 use crate::types::{SortedSet, SortedSetLimits};
+
+pub(super) const COMMANDS: &[Command] =
+    &[ZUNION, ZINTER, ZDIFF, ZINTERCARD, ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE];
 
 const NUMKEYS: Arg = integer("numkeys");
 const KEYS: Arg = key("key").multiple().access(KeyAccess::READ);
@@ -35,16 +38,17 @@ const DIFF_COMPLEXITY: &str =
     "O(N K + M log M) for K sources, N members in the first, and M results";
 
 /// `ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
-pub(super) const ZUNION: Command = Command {
+const ZUNION: Command = Command {
     spec: Spec::new("zunion", Group::SortedSet, "6.2.0", "Returns the union of sorted sets.")
         .args(&[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITH_SCORES])
         .complexity(UNION_COMPLEXITY)
-        .flags(Flags::MOVABLE_KEYS),
+        .flags(Flags::MOVABLE_KEYS)
+        .across_shards(AcrossShards::Copy),
     run: Run::Read(|cx, args, reply| combine_and_reply(cx, args, reply, Operation::Union)),
 };
 
 /// `ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
-pub(super) const ZINTER: Command = Command {
+const ZINTER: Command = Command {
     spec: Spec::new(
         "zinter",
         Group::SortedSet,
@@ -53,12 +57,13 @@ pub(super) const ZINTER: Command = Command {
     )
     .args(&[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITH_SCORES])
     .complexity(INTER_COMPLEXITY)
-    .flags(Flags::MOVABLE_KEYS),
+    .flags(Flags::MOVABLE_KEYS)
+    .across_shards(AcrossShards::Copy),
     run: Run::Read(|cx, args, reply| combine_and_reply(cx, args, reply, Operation::Intersection)),
 };
 
 /// `ZDIFF numkeys key [key …] [WITHSCORES]`
-pub(super) const ZDIFF: Command = Command {
+const ZDIFF: Command = Command {
     spec: Spec::new(
         "zdiff",
         Group::SortedSet,
@@ -67,12 +72,13 @@ pub(super) const ZDIFF: Command = Command {
     )
     .args(&[NUMKEYS, KEYS, WITH_SCORES])
     .complexity(DIFF_COMPLEXITY)
-    .flags(Flags::MOVABLE_KEYS),
+    .flags(Flags::MOVABLE_KEYS)
+    .across_shards(AcrossShards::Copy),
     run: Run::Read(|cx, args, reply| combine_and_reply(cx, args, reply, Operation::Difference)),
 };
 
 /// `ZINTERCARD numkeys key [key …] [LIMIT limit]`
-pub(super) const ZINTERCARD: Command = Command {
+const ZINTERCARD: Command = Command {
     spec: Spec::new(
         "zintercard",
         Group::SortedSet,
@@ -81,26 +87,29 @@ pub(super) const ZINTERCARD: Command = Command {
     )
     .args(&[NUMKEYS, KEYS, integer("limit").after("LIMIT").optional()])
     .complexity("O(N K) for K sources and N members in the smallest")
-    .flags(Flags::MOVABLE_KEYS),
+    .flags(Flags::MOVABLE_KEYS)
+    .across_shards(AcrossShards::Copy),
     run: Run::Read(zintercard),
 };
 
 /// `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX |
 /// COUNT]`
-pub(super) const ZUNIONSTORE: Command = Command {
+const ZUNIONSTORE: Command = Command {
     spec: Spec::new("zunionstore", Group::SortedSet, "2.0.0", "Stores the union of sorted sets.")
         .args(&[DESTINATION, NUMKEYS, KEYS, WEIGHTS, AGGREGATE])
         .complexity(UNION_COMPLEXITY)
         .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-        .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(|cx, args, reply| {
+        .growth(MemoryGrowth::SubsetOfSources)
+        .across_shards(AcrossShards::Copy)
+        .traits(Traits::STORES_UNION),
+    run: Run::Write(Propagation::Values, |cx, args, reply| {
         combine_and_store(cx, args, reply, Operation::Union, "zunionstore")
     }),
 };
 
 /// `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX |
 /// COUNT]`
-pub(super) const ZINTERSTORE: Command = Command {
+const ZINTERSTORE: Command = Command {
     spec: Spec::new(
         "zinterstore",
         Group::SortedSet,
@@ -110,14 +119,15 @@ pub(super) const ZINTERSTORE: Command = Command {
     .args(&[DESTINATION, NUMKEYS, KEYS, WEIGHTS, AGGREGATE])
     .complexity(INTER_COMPLEXITY)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(|cx, args, reply| {
+    .growth(MemoryGrowth::SubsetOfSources)
+    .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::Values, |cx, args, reply| {
         combine_and_store(cx, args, reply, Operation::Intersection, "zinterstore")
     }),
 };
 
 /// `ZDIFFSTORE destination numkeys key [key …]`
-pub(super) const ZDIFFSTORE: Command = Command {
+const ZDIFFSTORE: Command = Command {
     spec: Spec::new(
         "zdiffstore",
         Group::SortedSet,
@@ -127,8 +137,9 @@ pub(super) const ZDIFFSTORE: Command = Command {
     .args(&[DESTINATION, NUMKEYS, KEYS])
     .complexity(DIFF_COMPLEXITY)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(|cx, args, reply| {
+    .growth(MemoryGrowth::SubsetOfSources)
+    .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::Values, |cx, args, reply| {
         combine_and_store(cx, args, reply, Operation::Difference, "zdiffstore")
     }),
 };

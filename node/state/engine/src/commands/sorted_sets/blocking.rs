@@ -6,18 +6,22 @@ use quoris_resp::Writer;
 use super::pop::{End, parse_end, pop_first_non_empty, pop_members};
 use crate::command::context::WriteCx;
 use crate::command::growth::MemoryGrowth;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    Flags, Group, KeyAccess, ReplySize, Spec, double, integer, key, one_of, token,
+    AcrossShards, Flags, Group, Inspection, KeyAccess, ReplySize, Spec, double, integer, key,
+    one_of, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::error::Result;
 use crate::types::SortedSet;
 
+pub(super) const COMMANDS: &[Command] = &[BZPOPMIN, BZPOPMAX, BZMPOP];
+
 const FLAGS: Flags = Flags::BLOCKING.or(Flags::FAST);
 
 /// `BZPOPMIN key [key …] timeout`
-pub(super) const BZPOPMIN: Command = Command {
+const BZPOPMIN: Command = Command {
     spec: Spec::new(
         "bzpopmin",
         Group::SortedSet,
@@ -28,23 +32,28 @@ pub(super) const BZPOPMIN: Command = Command {
     .args(&[key("key").multiple().access(KeyAccess::READ_DELETE), double("timeout")])
     .complexity("O(log(N)) with N being the number of elements in the sorted set.")
     .flags(FLAGS)
-    .reply_size(ReplySize::CountOption),
-    run: Run::Write(|cx, args, reply| pop_or_block(cx, &args, reply, End::Min)),
+    .reply_size(ReplySize::CountOption)
+    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: false })),
+    run: Run::Write(Propagation::Rewritten(rewrite::blocking_pop), |cx, args, reply| {
+        pop_or_block(cx, &args, reply, End::Min)
+    }),
 };
 
 /// `BZPOPMAX key [key …] timeout`
-pub(super) const BZPOPMAX: Command = Command {
+const BZPOPMAX: Command = Command {
     spec: BZPOPMIN.spec.sibling(
         "bzpopmax",
         "5.0.0",
         "Removes and returns the member with the highest score, blocking until one is \
          available.",
     ),
-    run: Run::Write(|cx, args, reply| pop_or_block(cx, &args, reply, End::Max)),
+    run: Run::Write(Propagation::Rewritten(rewrite::blocking_pop), |cx, args, reply| {
+        pop_or_block(cx, &args, reply, End::Max)
+    }),
 };
 
 /// `BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]`
-pub(super) const BZMPOP: Command = Command {
+const BZMPOP: Command = Command {
     spec: Spec::new(
         "bzmpop",
         Group::SortedSet,
@@ -61,8 +70,9 @@ pub(super) const BZMPOP: Command = Command {
     .complexity("O(K) + O(M log N) for K keys and M popped members")
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::Unknown)
-    .reply_size(ReplySize::CountOption),
-    run: Run::Write(bzmpop),
+    .reply_size(ReplySize::CountOption)
+    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true })),
+    run: Run::Write(Propagation::FromReply(rewrite::blocking_multi_pop), bzmpop),
 };
 
 fn pop_or_block(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, end: End) -> Result {

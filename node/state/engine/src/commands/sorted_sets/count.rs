@@ -9,8 +9,10 @@ use crate::command::{Args, Command, Run};
 use crate::error::Result;
 use crate::types::SortedSet;
 
+pub(super) const COMMANDS: &[Command] = &[ZCARD, ZCOUNT, ZLEXCOUNT];
+
 /// ZCARD key
-pub(super) const ZCARD: Command = Command {
+const ZCARD: Command = Command {
     spec: Spec::new("zcard", Group::SortedSet, "1.2.0", "Returns the number of members.")
         .args(&[key("key").access(KeyAccess::PEEK)])
         .flags(Flags::FAST),
@@ -18,7 +20,7 @@ pub(super) const ZCARD: Command = Command {
 };
 
 /// ZCOUNT key min max
-pub(super) const ZCOUNT: Command = Command {
+const ZCOUNT: Command = Command {
     spec: Spec::new(
         "zcount",
         Group::SortedSet,
@@ -32,7 +34,7 @@ pub(super) const ZCOUNT: Command = Command {
 };
 
 /// ZLEXCOUNT key min max
-pub(super) const ZLEXCOUNT: Command = Command {
+const ZLEXCOUNT: Command = Command {
     spec: Spec::new(
         "zlexcount",
         Group::SortedSet,

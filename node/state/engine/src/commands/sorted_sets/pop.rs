@@ -9,15 +9,20 @@ use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::growth::{MemoryGrowth, SORTED_SET_OVERHEAD};
 use crate::command::options::Keyword;
-use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, token};
-use crate::command::{Args, Command, Run};
+use crate::command::propagation::rewrite;
+use crate::command::spec::{
+    AcrossShards, Flags, Group, Inspection, KeyAccess, ReplySize, Spec, integer, key, one_of, token,
+};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::popping::{self, MultiPopArgs};
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
 use crate::types::SortedSet;
 
+pub(super) const COMMANDS: &[Command] = &[ZPOPMIN, ZPOPMAX, ZMPOP];
+
 /// `ZPOPMIN key [count]`
-pub(super) const ZPOPMIN: Command = Command {
+const ZPOPMIN: Command = Command {
     spec: Spec::new(
         "zpopmin",
         Group::SortedSet,
@@ -29,21 +34,21 @@ pub(super) const ZPOPMIN: Command = Command {
     .flags(Flags::FAST)
     .growth(MemoryGrowth::PoppedElementsInReply)
     .reply_size(ReplySize::CountArgument),
-    run: Run::Write(|cx, args, reply| pop(cx, args, reply, End::Min)),
+    run: Run::Write(Propagation::Verbatim, |cx, args, reply| pop(cx, args, reply, End::Min)),
 };
 
 /// `ZPOPMAX key [count]`
-pub(super) const ZPOPMAX: Command = Command {
+const ZPOPMAX: Command = Command {
     spec: ZPOPMIN.spec.sibling(
         "zpopmax",
         "5.0.0",
         "Removes and returns the members with the highest scores.",
     ),
-    run: Run::Write(|cx, args, reply| pop(cx, args, reply, End::Max)),
+    run: Run::Write(Propagation::Verbatim, |cx, args, reply| pop(cx, args, reply, End::Max)),
 };
 
 /// `ZMPOP numkeys key [key …] MIN | MAX [COUNT count]`
-pub(super) const ZMPOP: Command = Command {
+const ZMPOP: Command = Command {
     spec: Spec::new(
         "zmpop",
         Group::SortedSet,
@@ -59,8 +64,9 @@ pub(super) const ZMPOP: Command = Command {
     .complexity("O(K) + O(M log N) for K keys and M popped members")
     .flags(Flags::MOVABLE_KEYS)
     .growth(MemoryGrowth::Unknown)
-    .reply_size(ReplySize::CountOption),
-    run: Run::Write(zmpop),
+    .reply_size(ReplySize::CountOption)
+    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true })),
+    run: Run::Write(Propagation::FromReply(rewrite::multi_pop), zmpop),
 };
 
 /// The end of a sorted set to pop from.

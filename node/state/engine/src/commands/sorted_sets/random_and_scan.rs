@@ -15,8 +15,10 @@ use crate::commands::{elements, scanning};
 use crate::error::{OUT_OF_RANGE, REPLY_TOO_LARGE, Result};
 use crate::types::{Element, SortedSet};
 
+pub(super) const COMMANDS: &[Command] = &[ZRANDMEMBER, ZSCAN];
+
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
-pub(super) const ZRANDMEMBER: Command = Command {
+const ZRANDMEMBER: Command = Command {
     spec: Spec::new("zrandmember", Group::SortedSet, "6.2.0", "Returns random members.")
         .tips(&["nondeterministic_output"])
         .args(&[
@@ -34,7 +36,7 @@ pub(super) const ZRANDMEMBER: Command = Command {
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 ///
 /// `NOSCORES` comes from Valkey 8.0.
-pub(super) const ZSCAN: Command = Command {
+const ZSCAN: Command = Command {
     spec: scanning::spec(
         "zscan",
         Group::SortedSet,

@@ -11,12 +11,15 @@ use crate::command::{Args, Command, Run};
 use crate::error::Result;
 use crate::types::SortedSet;
 
+pub(super) const COMMANDS: &[Command] =
+    &[ZRANGE, ZREVRANGE, ZRANGEBYSCORE, ZREVRANGEBYSCORE, ZRANGEBYLEX, ZREVRANGEBYLEX];
+
 const LIMIT: Arg = block("limit", &[integer("offset"), integer("count")]).after("LIMIT").optional();
 const WITH_SCORES: Arg = token("withscores", "WITHSCORES").optional();
 const COMPLEXITY: &str = "O(log N + M) where M is the number of members returned";
 
 /// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
-pub(super) const ZRANGE: Command = Command {
+const ZRANGE: Command = Command {
     spec: Spec::new(
         "zrange",
         Group::SortedSet,
@@ -38,7 +41,7 @@ pub(super) const ZRANGE: Command = Command {
 };
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
-pub(super) const ZREVRANGE: Command = Command {
+const ZREVRANGE: Command = Command {
     spec: Spec::new(
         "zrevrange",
         Group::SortedSet,
@@ -52,7 +55,7 @@ pub(super) const ZREVRANGE: Command = Command {
 };
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
-pub(super) const ZRANGEBYSCORE: Command = Command {
+const ZRANGEBYSCORE: Command = Command {
     spec: Spec::new(
         "zrangebyscore",
         Group::SortedSet,
@@ -67,7 +70,7 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
 };
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
-pub(super) const ZREVRANGEBYSCORE: Command = Command {
+const ZREVRANGEBYSCORE: Command = Command {
     spec: Spec::new(
         "zrevrangebyscore",
         Group::SortedSet,
@@ -82,7 +85,7 @@ pub(super) const ZREVRANGEBYSCORE: Command = Command {
 };
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
-pub(super) const ZRANGEBYLEX: Command = Command {
+const ZRANGEBYLEX: Command = Command {
     spec: Spec::new(
         "zrangebylex",
         Group::SortedSet,
@@ -95,7 +98,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
 };
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
-pub(super) const ZREVRANGEBYLEX: Command = Command {
+const ZREVRANGEBYLEX: Command = Command {
     spec: Spec::new(
         "zrevrangebylex",
         Group::SortedSet,

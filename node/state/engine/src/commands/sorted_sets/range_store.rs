@@ -9,15 +9,17 @@ use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::{MemoryGrowth, SORTED_SET_OVERHEAD, SizeMeter};
 use crate::command::spec::{
-    Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token,
+    AcrossShards, Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 use crate::keyspace::{Key, Value};
 use crate::types::{SortedSet, SortedSetLimits};
 
+pub(super) const COMMANDS: &[Command] = &[ZRANGESTORE];
+
 /// `ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
-pub(super) const ZRANGESTORE: Command = Command {
+const ZRANGESTORE: Command = Command {
     spec: Spec::new(
         "zrangestore",
         Group::SortedSet,
@@ -35,8 +37,9 @@ pub(super) const ZRANGESTORE: Command = Command {
     ])
     .complexity("O(log N + M log M) where M is the number of members stored")
     .flags(Flags::DENYOOM)
-    .growth(MemoryGrowth::SubsetOfSources),
-    run: Run::Write(zrangestore),
+    .growth(MemoryGrowth::SubsetOfSources)
+    .across_shards(AcrossShards::Copy),
+    run: Run::Write(Propagation::Values, zrangestore),
 };
 
 fn zrangestore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -5,24 +5,27 @@ use quoris_resp::Writer;
 use super::range::{RangeBy, parse_selection};
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, double, integer, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 use crate::types::SortedSet;
+
+pub(super) const COMMANDS: &[Command] = &[ZREM, ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX];
 
 const COMPLEXITY: &str = "O(M log N) where M is the number of members removed";
 
 /// `ZREM key member [member …]`
-pub(super) const ZREM: Command = Command {
+const ZREM: Command = Command {
     spec: Spec::new("zrem", Group::SortedSet, "1.2.0", "Removes members.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), string("member").multiple()])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
-    run: Run::Write(zrem),
+    run: Run::Write(Propagation::Verbatim, zrem),
 };
 
 /// ZREMRANGEBYRANK key start stop
-pub(super) const ZREMRANGEBYRANK: Command = Command {
+const ZREMRANGEBYRANK: Command = Command {
     spec: Spec::new(
         "zremrangebyrank",
         Group::SortedSet,
@@ -31,11 +34,13 @@ pub(super) const ZREMRANGEBYRANK: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), integer("start"), integer("stop")])
     .complexity(COMPLEXITY),
-    run: Run::Write(|cx, args, reply| remove_range(cx, args, reply, RangeBy::Rank)),
+    run: Run::Write(Propagation::Verbatim, |cx, args, reply| {
+        remove_range(cx, args, reply, RangeBy::Rank)
+    }),
 };
 
 /// ZREMRANGEBYSCORE key min max
-pub(super) const ZREMRANGEBYSCORE: Command = Command {
+const ZREMRANGEBYSCORE: Command = Command {
     spec: Spec::new(
         "zremrangebyscore",
         Group::SortedSet,
@@ -44,11 +49,13 @@ pub(super) const ZREMRANGEBYSCORE: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), double("min"), double("max")])
     .complexity(COMPLEXITY),
-    run: Run::Write(|cx, args, reply| remove_range(cx, args, reply, RangeBy::Score)),
+    run: Run::Write(Propagation::Rewritten(rewrite::zremrangebyscore), |cx, args, reply| {
+        remove_range(cx, args, reply, RangeBy::Score)
+    }),
 };
 
 /// ZREMRANGEBYLEX key min max
-pub(super) const ZREMRANGEBYLEX: Command = Command {
+const ZREMRANGEBYLEX: Command = Command {
     spec: Spec::new(
         "zremrangebylex",
         Group::SortedSet,
@@ -57,7 +64,9 @@ pub(super) const ZREMRANGEBYLEX: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), string("min"), string("max")])
     .complexity(COMPLEXITY),
-    run: Run::Write(|cx, args, reply| remove_range(cx, args, reply, RangeBy::Lex)),
+    run: Run::Write(Propagation::Rewritten(rewrite::zremrangebylex), |cx, args, reply| {
+        remove_range(cx, args, reply, RangeBy::Lex)
+    }),
 };
 
 fn zrem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -8,8 +8,10 @@ use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, Result};
 use crate::types::SortedSet;
 
+pub(super) const COMMANDS: &[Command] = &[ZSCORE, ZMSCORE, ZRANK, ZREVRANK];
+
 /// ZSCORE key member
-pub(super) const ZSCORE: Command = Command {
+const ZSCORE: Command = Command {
     spec: Spec::new("zscore", Group::SortedSet, "1.2.0", "Returns the score of a member.")
         .args(&[key("key"), string("member")])
         .flags(Flags::FAST),
@@ -17,7 +19,7 @@ pub(super) const ZSCORE: Command = Command {
 };
 
 /// `ZMSCORE key member [member …]`
-pub(super) const ZMSCORE: Command = Command {
+const ZMSCORE: Command = Command {
     spec: Spec::new("zmscore", Group::SortedSet, "6.2.0", "Returns the scores of several members.")
         .args(&[key("key"), string("member").multiple()])
         .complexity("O(N) where N is the number of specified members")
@@ -26,7 +28,7 @@ pub(super) const ZMSCORE: Command = Command {
 };
 
 /// `ZRANK key member [WITHSCORE]`
-pub(super) const ZRANK: Command = Command {
+const ZRANK: Command = Command {
     spec: Spec::new(
         "zrank",
         Group::SortedSet,
@@ -40,7 +42,7 @@ pub(super) const ZRANK: Command = Command {
 };
 
 /// `ZREVRANK key member [WITHSCORE]`
-pub(super) const ZREVRANK: Command = Command {
+const ZREVRANK: Command = Command {
     spec: ZRANK.spec.sibling(
         "zrevrank",
         "2.0.0",

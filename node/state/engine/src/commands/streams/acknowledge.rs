@@ -6,14 +6,17 @@ use super::delete::{self, DeleteOutcome, reply_all_missing};
 use super::trim_options;
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{Flags, Group as CommandGroup, KeyAccess, Spec, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 use crate::types::Stream;
 use crate::types::stream::ReferencePolicy;
 
+pub(super) const COMMANDS: &[Command] = &[XACK, XACKDEL];
+
 /// `XACK key group id [id …]`
-pub(super) const XACK: Command = Command {
+const XACK: Command = Command {
     spec: Spec::new(
         "xack",
         CommandGroup::Stream,
@@ -23,11 +26,11 @@ pub(super) const XACK: Command = Command {
     .args(&[key("key").access(KeyAccess::MODIFY), string("group"), string("id").multiple()])
     .complexity("O(log(N)) for each id, where N is the number of pending entries")
     .flags(Flags::FAST),
-    run: Run::Write(xack),
+    run: Run::Write(Propagation::Verbatim, xack),
 };
 
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id …]`
-pub(super) const XACKDEL: Command = Command {
+const XACKDEL: Command = Command {
     spec: Spec::new(
         "xackdel",
         CommandGroup::Stream,
@@ -42,7 +45,7 @@ pub(super) const XACKDEL: Command = Command {
     ])
     .complexity("O(log(N)) for each id and group, where N is the number of entries")
     .flags(Flags::FAST),
-    run: Run::Write(xackdel),
+    run: Run::Write(Propagation::Rewritten(rewrite::xackdel), xackdel),
 };
 
 fn xack(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

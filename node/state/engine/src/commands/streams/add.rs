@@ -7,16 +7,21 @@ use super::idempotency;
 use super::trim_options::{self, Options};
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, block, key, one_of, string, token};
-use crate::command::{Args, Command, Run};
+use crate::command::propagation::rewrite;
+use crate::command::spec::{
+    Flags, Group, KeyAccess, Spec, Traits, block, key, one_of, string, token,
+};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result};
 use crate::types::stream::{ENTRY_BYTES_MAX, StreamId, StreamLimits};
 use crate::types::{Element, Stream};
 
+pub(super) const COMMANDS: &[Command] = &[XADD];
+
 /// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED]`
 ///     [IDMPAUTO producer-id | IDMP producer-id idempotent-id]
 ///     [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value [field value …]
-pub(super) const XADD: Command = Command {
+const XADD: Command = Command {
     spec: Spec::new("xadd", Group::Stream, "5.0.0", "Appends an entry to a stream.")
         .args(&[
             key("key").access(KeyAccess::MODIFY),
@@ -38,8 +43,9 @@ pub(super) const XADD: Command = Command {
         ])
         .tips(&["nondeterministic_output"])
         .complexity("O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted.")
-        .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(xadd),
+        .flags(Flags::DENYOOM.or(Flags::FAST))
+        .traits(Traits::APPENDS_ENTRY),
+    run: Run::Write(Propagation::FromReply(rewrite::xadd), xadd),
 };
 
 const ZERO_ID: CommandError =

@@ -9,17 +9,20 @@ use super::codec::{self, write_id};
 use super::no_such_key_or_group;
 use crate::command::context::WriteCx;
 use crate::command::growth::MemoryGrowth;
-use crate::command::options;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{
     Flags, Group as CommandGroup, KeyAccess, ReplySize, Spec, integer, key, string, token,
 };
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
 
+pub(super) const COMMANDS: &[Command] = &[XAUTOCLAIM];
+
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
-pub(super) const XAUTOCLAIM: Command = Command {
+const XAUTOCLAIM: Command = Command {
     spec: Spec::new(
         "xautoclaim",
         CommandGroup::Stream,
@@ -40,7 +43,7 @@ pub(super) const XAUTOCLAIM: Command = Command {
     .flags(Flags::FAST)
     .growth(MemoryGrowth::Unknown)
     .reply_size(ReplySize::CountOption),
-    run: Run::Write(xautoclaim),
+    run: Run::Write(Propagation::Rewritten(rewrite::pending_deliveries), xautoclaim),
 };
 
 const INVALID_MIN_IDLE: CommandError =

@@ -9,19 +9,22 @@ use super::{no_such_key_or_group, unrecognized_option};
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
-use crate::command::options;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, string, token, unix_time,
 };
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
 
+pub(super) const COMMANDS: &[Command] = &[XCLAIM];
+
 /// `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-milliseconds]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]`
-pub(super) const XCLAIM: Command = Command {
+const XCLAIM: Command = Command {
     spec: Spec::new(
         "xclaim",
         CommandGroup::Stream,
@@ -45,7 +48,7 @@ pub(super) const XCLAIM: Command = Command {
     .complexity("O(log N) with N being the number of messages in the PEL of the consumer group.")
     .flags(Flags::FAST)
     .growth(MemoryGrowth::Unknown),
-    run: Run::Write(xclaim),
+    run: Run::Write(Propagation::Rewritten(rewrite::pending_deliveries), xclaim),
 };
 
 const INVALID_MIN_IDLE: CommandError =

@@ -8,24 +8,27 @@ use quoris_resp::Writer;
 use super::{codec, trim_options};
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
-use crate::command::options;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{Arg, Flags, Group, KeyAccess, Spec, block, integer, key, string};
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::types::Stream;
 use crate::types::stream::{ReferencePolicy, StreamId};
 
+pub(super) const COMMANDS: &[Command] = &[XDEL, XDELEX];
+
 /// `XDEL key id [id …]`
-pub(super) const XDEL: Command = Command {
+const XDEL: Command = Command {
     spec: Spec::new("xdel", Group::Stream, "5.0.0", "Deletes entries of a stream.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), string("id").multiple()])
         .complexity("O(log(N)) for each id, where N is the number of entries")
         .flags(Flags::FAST),
-    run: Run::Write(xdel),
+    run: Run::Write(Propagation::Verbatim, xdel),
 };
 
 /// `XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id …]`
-pub(super) const XDELEX: Command = Command {
+const XDELEX: Command = Command {
     spec: Spec::new(
         "xdelex",
         Group::Stream,
@@ -35,7 +38,7 @@ pub(super) const XDELEX: Command = Command {
     .args(&[key("key").access(KeyAccess::DELETE_PART), trim_options::REFERENCE_POLICY_ARG, IDS])
     .complexity("O(log(N)) for each id and group, where N is the number of entries")
     .flags(Flags::FAST),
-    run: Run::Write(xdelex),
+    run: Run::Write(Propagation::Rewritten(rewrite::xdelex), xdelex),
 };
 
 /// `IDS numids id [id …]`

@@ -7,18 +7,21 @@ use super::{codec, no_such_group};
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, one_of, string, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::help;
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
 use crate::types::Stream;
 use crate::types::stream::{Group, StreamId};
 
+pub(super) const COMMANDS: &[Command] = &[XGROUP];
+
 /// XGROUP CREATE | CREATECONSUMER | DELCONSUMER | DESTROY | HELP | SETID
-pub(super) const XGROUP: Command = Command {
+const XGROUP: Command = Command {
     spec: Spec::new("xgroup", CommandGroup::Stream, "5.0.0", "Manages consumer groups.")
         .arity(-2)
         .complexity("Depends on subcommand."),
@@ -37,7 +40,7 @@ const CREATE: Command = Command {
         ])
         .flags(Flags::DENYOOM)
         .growth(MemoryGrowth::Unknown),
-    run: Run::Write(create),
+    run: Run::Write(Propagation::Rewritten(rewrite::xgroup_position), create),
 };
 
 /// XGROUP CREATECONSUMER key group consumer
@@ -51,7 +54,7 @@ const CREATECONSUMER: Command = Command {
     .sub_args(&[key("key").access(KeyAccess::INSERT), string("group"), string("consumer")])
     .flags(Flags::DENYOOM)
     .growth(MemoryGrowth::Unknown),
-    run: Run::Write(create_consumer),
+    run: Run::Write(Propagation::Verbatim, create_consumer),
 };
 
 /// XGROUP DELCONSUMER key group consumer
@@ -67,7 +70,7 @@ const DELCONSUMER: Command = Command {
         string("group"),
         string("consumer"),
     ]),
-    run: Run::Write(remove_consumer),
+    run: Run::Write(Propagation::Verbatim, remove_consumer),
 };
 
 /// XGROUP DESTROY key group
@@ -77,7 +80,7 @@ const DESTROY: Command = Command {
         .complexity(
             "O(N) where N is the number of entries in the group's pending entries list (PEL).",
         ),
-    run: Run::Write(destroy),
+    run: Run::Write(Propagation::Verbatim, destroy),
 };
 
 /// XGROUP HELP
@@ -100,7 +103,7 @@ const SETID: Command = Command {
         one_of("id-selector", &[string("id"), token("new-id", "$")]),
         integer("entries-read").after("ENTRIESREAD").optional(),
     ]),
-    run: Run::Write(set_id),
+    run: Run::Write(Propagation::Rewritten(rewrite::xgroup_position), set_id),
 };
 
 const NO_KEY: CommandError = CommandError::fixed(

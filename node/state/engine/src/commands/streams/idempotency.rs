@@ -15,13 +15,15 @@ use crate::command::options::OptionParser;
 use crate::command::spec::{
     Arg, Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, NO_SUCH_KEY, Result, SYNTAX};
 use crate::types::Stream;
 use crate::types::stream::Producers;
 
+pub(super) const COMMANDS: &[Command] = &[XCFGSET, XIDMPRECORD];
+
 /// `XCFGSET key [IDMP-DURATION duration] [IDMP-MAXSIZE maxsize]`
-pub(super) const XCFGSET: Command = Command {
+const XCFGSET: Command = Command {
     spec: Spec::new(
         "xcfgset",
         Group::Stream,
@@ -34,11 +36,11 @@ pub(super) const XCFGSET: Command = Command {
         integer("idmp-maxsize").after("IDMP-MAXSIZE").optional(),
     ])
     .flags(Flags::FAST),
-    run: Run::Write(xcfgset),
+    run: Run::Write(Propagation::Deferred, xcfgset),
 };
 
 /// XIDMPRECORD key pid iid stream-id
-pub(super) const XIDMPRECORD: Command = Command {
+const XIDMPRECORD: Command = Command {
     spec: Spec::new(
         "xidmprecord",
         Group::Stream,
@@ -52,7 +54,7 @@ pub(super) const XIDMPRECORD: Command = Command {
         string("stream-id"),
     ])
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(xidmprecord),
+    run: Run::Write(Propagation::Deferred, xidmprecord),
 };
 
 /// `[IDMPAUTO producer-id | IDMP producer-id idempotent-id]`

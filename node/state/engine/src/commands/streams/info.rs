@@ -14,8 +14,10 @@ use crate::error::{CommandError, NO_SUCH_KEY, Result};
 use crate::types::Stream;
 use crate::types::stream::{Group, Producers, StreamId};
 
+pub(super) const COMMANDS: &[Command] = &[XINFO];
+
 /// XINFO CONSUMERS | GROUPS | HELP | STREAM
-pub(super) const XINFO: Command = Command {
+const XINFO: Command = Command {
     spec: Spec::new("xinfo", CommandGroup::Stream, "5.0.0", "Describes streams and their groups.")
         .arity(-2)
         .complexity("Depends on subcommand."),

@@ -30,27 +30,22 @@ use crate::command::Command;
 use crate::error::CommandError;
 use crate::types::stream::StreamId;
 
-pub(super) const COMMANDS: &[Command] = &[
-    acknowledge::XACK,
-    acknowledge::XACKDEL,
-    add::XADD,
-    autoclaim::XAUTOCLAIM,
-    claim::XCLAIM,
-    delete::XDEL,
-    delete::XDELEX,
-    group::XGROUP,
-    info::XINFO,
-    set_id::XSETID,
-    pending::XPENDING,
-    idempotency::XCFGSET,
-    idempotency::XIDMPRECORD,
-    range::XLEN,
-    range::XRANGE,
-    range::XREVRANGE,
-    read::XREAD,
-    read_group::XREADGROUP,
-    nack::XNACK,
-    xtrim::XTRIM,
+pub(super) const FILES: &[&[Command]] = &[
+    acknowledge::COMMANDS,
+    add::COMMANDS,
+    autoclaim::COMMANDS,
+    claim::COMMANDS,
+    delete::COMMANDS,
+    group::COMMANDS,
+    idempotency::COMMANDS,
+    info::COMMANDS,
+    nack::COMMANDS,
+    pending::COMMANDS,
+    range::COMMANDS,
+    read::COMMANDS,
+    read_group::COMMANDS,
+    set_id::COMMANDS,
+    xtrim::COMMANDS,
 ];
 
 /// Parses a stream ID argument. A missing sequence number is 0.

@@ -10,13 +10,15 @@ use crate::command::options::{self, Keyword};
 use crate::command::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, one_of, string, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result};
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
+pub(super) const COMMANDS: &[Command] = &[XNACK];
+
 /// `XNACK key group SILENT | FAIL | FATAL IDS numids id [id …] [RETRYCOUNT count] [FORCE]`
-pub(super) const XNACK: Command = Command {
+const XNACK: Command = Command {
     spec: Spec::new(
         "xnack",
         CommandGroup::Stream,
@@ -36,7 +38,7 @@ pub(super) const XNACK: Command = Command {
     ])
     .complexity("O(log(N)) for each id, where N is the number of pending entries")
     .flags(Flags::FAST),
-    run: Run::Write(xnack),
+    run: Run::Write(Propagation::Deferred, xnack),
 };
 
 const BAD_MODE: CommandError = CommandError::fixed("ERR mode must be SILENT, FAIL, or FATAL");

@@ -12,8 +12,10 @@ use crate::error::{Result, SYNTAX};
 use crate::types::Stream;
 use crate::types::stream::{Consumer, Group, StreamId};
 
+pub(super) const COMMANDS: &[Command] = &[XPENDING];
+
 /// `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`
-pub(super) const XPENDING: Command = Command {
+const XPENDING: Command = Command {
     spec: Spec::new(
         "xpending",
         CommandGroup::Stream,

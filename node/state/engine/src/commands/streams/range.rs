@@ -9,8 +9,10 @@ use crate::command::{Args, Command, Run};
 use crate::error::Result;
 use crate::types::Stream;
 
+pub(super) const COMMANDS: &[Command] = &[XLEN, XRANGE, XREVRANGE];
+
 /// XLEN key
-pub(super) const XLEN: Command = Command {
+const XLEN: Command = Command {
     spec: Spec::new("xlen", Group::Stream, "5.0.0", "Counts the entries of a stream.")
         .args(&[key("key").access(KeyAccess::PEEK)])
         .flags(Flags::FAST),
@@ -18,7 +20,7 @@ pub(super) const XLEN: Command = Command {
 };
 
 /// `XRANGE key start end [COUNT count]`
-pub(super) const XRANGE: Command = Command {
+const XRANGE: Command = Command {
     spec: Spec::new("xrange", Group::Stream, "5.0.0", "Returns the entries in a range of IDs.")
         .args(&[
             key("key"),
@@ -32,7 +34,7 @@ pub(super) const XRANGE: Command = Command {
 };
 
 /// `XREVRANGE key end start [COUNT count]`
-pub(super) const XREVRANGE: Command = Command {
+const XREVRANGE: Command = Command {
     spec: Spec::new(
         "xrevrange",
         Group::Stream,

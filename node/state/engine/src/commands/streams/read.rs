@@ -8,8 +8,8 @@ use super::codec::{self, write_entries};
 use super::read_args::{ReadArgs, ReadKind};
 use crate::command::context::ReadCx;
 use crate::command::spec::{
-    BeginSearch, FindKeys, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block, integer,
-    key, string,
+    AcrossShards, BeginSearch, FindKeys, Flags, Group, KeyAccess, KeyMerge, KeySpec, KeywordOption,
+    Spec, block, integer, key, string,
 };
 use crate::command::{Args, Command, Run};
 use crate::commands::elements::{REPEAT_NOTE, RepeatGuard};
@@ -17,8 +17,10 @@ use crate::error::{CommandError, Result};
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
+pub(super) const COMMANDS: &[Command] = &[XREAD];
+
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]`
-pub(super) const XREAD: Command = Command {
+const XREAD: Command = Command {
     spec: Spec::new(
         "xread",
         Group::Stream,
@@ -36,7 +38,8 @@ pub(super) const XREAD: Command = Command {
         "O(log(N)+M) for each stream, where N is the number of entries and M the number \
          returned",
     )
-    .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
+    .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
+    .across_shards(AcrossShards::ByArguments(xread_across_shards)),
     run: Run::Read(xread),
 };
 
@@ -59,6 +62,10 @@ pub(super) const fn streams_key_spec(earliest: usize) -> KeySpec {
         find: FindKeys::Range { last: -1, step: 1, limit: 2 },
         access: KeyAccess::DEFAULT,
     }
+}
+
+fn xread_across_shards(args: &Args<'_>, _: usize) -> Option<AcrossShards> {
+    ReadArgs::parse(args, ReadKind::Plain).ok().map(|_| AcrossShards::Split(KeyMerge::Streams))
 }
 
 fn xread(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

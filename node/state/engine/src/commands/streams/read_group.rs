@@ -13,19 +13,23 @@ use super::read_args::{ReadArgs, ReadKind};
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::growth::{MemoryGrowth, PENDING_BYTES, SizeMeter};
+use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    Flags, Group as CommandGroup, KeyAccess, ReplySize, Spec, block, integer, key, string, token,
+    AcrossShards, Flags, Group as CommandGroup, Inspection, KeyAccess, ReplySize, Spec, Traits,
+    block, integer, key, string, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result};
 use crate::keyspace::Key;
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
+pub(super) const COMMANDS: &[Command] = &[XREADGROUP];
+
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time]
 /// [NOACK]`
 ///     `STREAMS key [key …] id [id …]`
-pub(super) const XREADGROUP: Command = Command {
+const XREADGROUP: Command = Command {
     spec: Spec::new(
         "xreadgroup",
         CommandGroup::Stream,
@@ -46,8 +50,10 @@ pub(super) const XREADGROUP: Command = Command {
     )
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::Unknown)
-    .reply_size(ReplySize::CountOption),
-    run: Run::Write(xreadgroup),
+    .reply_size(ReplySize::CountOption)
+    .across_shards(AcrossShards::ByArguments(xreadgroup_across_shards))
+    .traits(Traits::CHANGES_READ_KEYS),
+    run: Run::Write(Propagation::Rewritten(rewrite::pending_deliveries), xreadgroup),
 };
 
 const PLUS_ID_NOT_ALLOWED: CommandError = CommandError::fixed(
@@ -92,6 +98,12 @@ struct Reader<'a> {
     no_ack: bool,
     claim_idle_ms: Option<i64>,
     now_ms: i64,
+}
+
+fn xreadgroup_across_shards(args: &Args<'_>, _: usize) -> Option<AcrossShards> {
+    ReadArgs::parse(args, ReadKind::Group)
+        .ok()
+        .map(|_| AcrossShards::Inspect(Inspection::ReadGroup))
 }
 
 fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -6,13 +6,15 @@ use super::codec;
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, NO_SUCH_KEY, Result, SYNTAX};
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
+pub(super) const COMMANDS: &[Command] = &[XSETID];
+
 /// `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
-pub(super) const XSETID: Command = Command {
+const XSETID: Command = Command {
     spec: Spec::new("xsetid", Group::Stream, "5.0.0", "Sets the last ID of a stream.")
         .args(&[
             key("key").access(KeyAccess::MODIFY),
@@ -21,7 +23,7 @@ pub(super) const XSETID: Command = Command {
             string("max-deleted-id").after("MAXDELETEDID").optional(),
         ])
         .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(xsetid),
+    run: Run::Write(Propagation::Verbatim, xsetid),
 };
 
 const NEGATIVE_ENTRIES_ADDED: CommandError =

@@ -5,13 +5,16 @@ use quoris_resp::Writer;
 use super::trim_options::{self, Options};
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{Group, KeyAccess, Spec, block, key};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::types::Stream;
 
+pub(super) const COMMANDS: &[Command] = &[XTRIM];
+
 /// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`
-pub(super) const XTRIM: Command = Command {
+const XTRIM: Command = Command {
     spec: Spec::new("xtrim", Group::Stream, "5.0.0", "Removes the oldest entries of a stream.")
         .args(&[
             key("key").access(KeyAccess::DELETE_PART),
@@ -28,7 +31,7 @@ pub(super) const XTRIM: Command = Command {
         ])
         .tips(&["nondeterministic_output"])
         .complexity("O(N), with N being the number of evicted entries. Constant times are very small however, since entries are organized in macro nodes containing multiple entries that can be released with a single deallocation."),
-    run: Run::Write(xtrim),
+    run: Run::Write(Propagation::Rewritten(rewrite::xtrim), xtrim),
 };
 
 const NO_STRATEGY: CommandError =

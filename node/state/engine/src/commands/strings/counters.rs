@@ -6,13 +6,15 @@ use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::options::integer as parse_integer;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, double, integer, key};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::decimal::Decimal;
 use crate::error::{CommandError, NAN_OR_INFINITY, NOT_FLOAT, NOT_INTEGER, OVERFLOW, Result};
 use crate::keyspace::StringRef;
 
+pub(super) const COMMANDS: &[Command] = &[INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT];
+
 /// INCR key
-pub(super) const INCR: Command = Command {
+const INCR: Command = Command {
     spec: Spec::new(
         "incr",
         Group::String,
@@ -21,11 +23,11 @@ pub(super) const INCR: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::UPDATE)])
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(|cx, args, reply| increment_by(cx, &args, 1, reply)),
+    run: Run::Write(Propagation::Verbatim, |cx, args, reply| increment_by(cx, &args, 1, reply)),
 };
 
 /// DECR key
-pub(super) const DECR: Command = Command {
+const DECR: Command = Command {
     spec: Spec::new(
         "decr",
         Group::String,
@@ -34,11 +36,11 @@ pub(super) const DECR: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::UPDATE)])
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(|cx, args, reply| increment_by(cx, &args, -1, reply)),
+    run: Run::Write(Propagation::Verbatim, |cx, args, reply| increment_by(cx, &args, -1, reply)),
 };
 
 /// INCRBY key increment
-pub(super) const INCRBY: Command = Command {
+const INCRBY: Command = Command {
     spec: Spec::new(
         "incrby",
         Group::String,
@@ -47,11 +49,11 @@ pub(super) const INCRBY: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::UPDATE), integer("increment")])
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(incrby),
+    run: Run::Write(Propagation::Verbatim, incrby),
 };
 
 /// DECRBY key decrement
-pub(super) const DECRBY: Command = Command {
+const DECRBY: Command = Command {
     spec: Spec::new(
         "decrby",
         Group::String,
@@ -60,11 +62,11 @@ pub(super) const DECRBY: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::UPDATE), integer("decrement")])
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(decrby),
+    run: Run::Write(Propagation::Verbatim, decrby),
 };
 
 /// INCRBYFLOAT key increment
-pub(super) const INCRBYFLOAT: Command = Command {
+const INCRBYFLOAT: Command = Command {
     spec: Spec::new(
         "incrbyfloat",
         Group::String,
@@ -77,7 +79,7 @@ pub(super) const INCRBYFLOAT: Command = Command {
          limited to the range of a double.",
     )
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(incrbyfloat),
+    run: Run::Write(Propagation::Values, incrbyfloat),
 };
 
 const DECREMENT_OVERFLOW: CommandError = CommandError::fixed("ERR decrement would overflow");

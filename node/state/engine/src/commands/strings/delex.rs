@@ -6,14 +6,16 @@ use super::comparison::{self, Comparison};
 use crate::command::context::{ReadCx, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, one_of, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result};
 use crate::keyspace::{Key, ValueRef};
+
+pub(super) const COMMANDS: &[Command] = &[DELEX, DELIFEQ, DIGEST];
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`
 ///
 /// The semantics are those of Redis 8.4. Valkey 9.2 has only `IFEQ` and `IFNE`.
-pub(super) const DELEX: Command = Command {
+const DELEX: Command = Command {
     spec: Spec::new(
         "delex",
         Group::String,
@@ -32,13 +34,13 @@ pub(super) const DELEX: Command = Command {
         "O(1) for IFEQ/IFNE, O(N) for IFDEQ/IFDNE where N is the length of the string value.",
     )
     .flags(Flags::FAST),
-    run: Run::Write(delex),
+    run: Run::Write(Propagation::Values, delex),
 };
 
 /// DELIFEQ key value
 ///
 /// Added in Valkey 9.0. The Redis equivalent is `DELEX`.
-pub(super) const DELIFEQ: Command = Command {
+const DELIFEQ: Command = Command {
     spec: Spec::new(
         "delifeq",
         Group::String,
@@ -47,13 +49,13 @@ pub(super) const DELIFEQ: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), string("value")])
     .flags(Flags::FAST),
-    run: Run::Write(delifeq),
+    run: Run::Write(Propagation::Values, delifeq),
 };
 
 /// DIGEST key
 ///
 /// Added in Redis 8.4.
-pub(super) const DIGEST: Command = Command {
+const DIGEST: Command = Command {
     spec: Spec::new("digest", Group::String, "8.4.0", "Returns the XXH3 hash of a string.")
         .args(&[key("key").access(KeyAccess::READ)])
         .complexity("O(N) where N is the length of the string value.")

@@ -3,14 +3,16 @@
 use quoris_resp::Writer;
 
 use crate::command::context::ReadCx;
-use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key};
+use crate::command::spec::{AcrossShards, Flags, Group, KeyAccess, KeyMerge, ReplySize, Spec, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements::{REPEAT_NOTE, RepeatGuard};
 use crate::error::Result;
 use crate::keyspace::{StringRef, ValueRef};
 
+pub(super) const COMMANDS: &[Command] = &[GET, STRLEN, MGET];
+
 /// GET key
-pub(super) const GET: Command = Command {
+const GET: Command = Command {
     spec: Spec::new("get", Group::String, "1.0.0", "Returns the string value of a key.")
         .args(&[key("key")])
         .flags(Flags::FAST)
@@ -19,7 +21,7 @@ pub(super) const GET: Command = Command {
 };
 
 /// STRLEN key
-pub(super) const STRLEN: Command = Command {
+const STRLEN: Command = Command {
     spec: Spec::new("strlen", Group::String, "2.2.0", "Returns the length of a string in bytes.")
         .args(&[key("key").access(KeyAccess::PEEK)])
         .flags(Flags::FAST),
@@ -27,14 +29,15 @@ pub(super) const STRLEN: Command = Command {
 };
 
 /// `MGET key [key …]`
-pub(super) const MGET: Command = Command {
+const MGET: Command = Command {
     spec: Spec::new("mget", Group::String, "1.0.0", "Returns the string values of several keys.")
         .tips(&["request_policy:multi_shard"])
         .args(&[key("key").multiple()])
         .redis_difference(REPEAT_NOTE)
         .flags(Flags::FAST)
         .complexity("O(N) where N is the number of keys to retrieve.")
-        .reply_size(ReplySize::Values),
+        .reply_size(ReplySize::Values)
+        .across_shards(AcrossShards::Split(KeyMerge::ByKey)),
     run: Run::Read(mget),
 };
 

@@ -5,23 +5,26 @@ use quoris_resp::Writer;
 use super::get::write_string;
 use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
+use crate::command::propagation::rewrite;
 use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, key};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::expiry_options::{EXPIRATION_OR_PERSIST, TtlOption};
 use crate::commands::keys::change_expiry;
 use crate::error::Result;
 
+pub(super) const COMMANDS: &[Command] = &[GETDEL, GETEX];
+
 /// GETDEL key
-pub(super) const GETDEL: Command = Command {
+const GETDEL: Command = Command {
     spec: Spec::new("getdel", Group::String, "6.2.0", "Returns a string and deletes its key.")
         .args(&[key("key").access(KeyAccess::READ_DELETE)])
         .flags(Flags::FAST)
         .reply_size(ReplySize::Value),
-    run: Run::Write(getdel),
+    run: Run::Write(Propagation::Values, getdel),
 };
 
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
-pub(super) const GETEX: Command = Command {
+const GETEX: Command = Command {
     spec: Spec::new(
         "getex",
         Group::String,
@@ -31,7 +34,7 @@ pub(super) const GETEX: Command = Command {
     .args(&[key("key").access(KeyAccess::UPDATE), EXPIRATION_OR_PERSIST])
     .flags(Flags::FAST)
     .reply_size(ReplySize::Value),
-    run: Run::Write(getex),
+    run: Run::Write(Propagation::Rewritten(rewrite::key_expiry), getex),
 };
 
 fn getdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -13,16 +13,18 @@ use crate::command::options::bounded;
 use crate::command::spec::{
     Flags, Group, KeyAccess, Spec, double, integer, key, one_of, string, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::decimal::Decimal;
 use crate::commands::expiry_options::{EXPIRATION_OR_PERSIST, TtlOption};
 use crate::commands::keys::change_expiry;
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::Entry;
 
+pub(super) const COMMANDS: &[Command] = &[INCREX];
+
 /// `INCREX key [BYFLOAT increment | BYINT increment] [SATURATE] [LBOUND lowerbound] [UBOUND
 /// upperbound] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]`
-pub(super) const INCREX: Command = Command {
+const INCREX: Command = Command {
     spec: Spec::new(
         "increx",
         Group::String,
@@ -44,7 +46,7 @@ pub(super) const INCREX: Command = Command {
          of a double.",
     )
     .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(increx),
+    run: Run::Write(Propagation::Values, increx),
 };
 
 const INCREMENT_NOT_INTEGER: CommandError =

@@ -7,13 +7,17 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use crate::command::context::ReadCx;
-use crate::command::spec::{FindKeys, Group, KeyAccess, KeySpec, Spec, integer, key, token};
+use crate::command::spec::{
+    AcrossShards, FindKeys, Group, KeyAccess, KeySpec, Spec, integer, key, token,
+};
 use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::{StringRef, ValueRef};
 
+pub(super) const COMMANDS: &[Command] = &[LCS];
+
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]`
-pub(super) const LCS: Command = Command {
+const LCS: Command = Command {
     spec: Spec::new("lcs", Group::String, "7.0.0", "Finds the longest common subsequence.")
         .args(&[
             key("key1"),
@@ -25,7 +29,8 @@ pub(super) const LCS: Command = Command {
         ])
         .keys([Some(BOTH_KEYS), None, None])
         .superlinear()
-        .complexity("O(N*M) where N and M are the lengths of s1 and s2, respectively"),
+        .complexity("O(N*M) where N and M are the lengths of s1 and s2, respectively")
+        .across_shards(AcrossShards::Copy),
     run: Run::Read(lcs),
 };
 

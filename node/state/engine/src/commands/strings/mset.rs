@@ -7,16 +7,19 @@ use quoris_resp::Writer;
 use super::set::Options;
 use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
-use crate::command::options;
 use crate::command::spec::{
-    FindKeys, Flags, Group, KeyAccess, KeySpec, Spec, block, integer, key, one_of, string, token,
+    AcrossShards, FindKeys, Flags, Group, Inspection, KeyAccess, KeyMerge, KeySpec, Spec, block,
+    integer, key, one_of, string, token,
 };
 use crate::command::{Args, Command, Run};
+use crate::command::{Propagation, options};
 use crate::commands::expiry_options::EXPIRATION_OR_KEEPTTL;
 use crate::error::{CommandError, Result, SYNTAX};
 
+pub(super) const COMMANDS: &[Command] = &[MSET, MSETNX, MSETEX];
+
 /// `MSET key value [key value …]`
-pub(super) const MSET: Command = Command {
+const MSET: Command = Command {
     spec: Spec::new(
         "mset",
         Group::String,
@@ -26,12 +29,13 @@ pub(super) const MSET: Command = Command {
     .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
     .args(&[block("data", &[key("key").access(KeyAccess::OVERWRITE), string("value")]).multiple()])
     .flags(Flags::DENYOOM)
-    .complexity("O(N) where N is the number of keys to set."),
-    run: Run::Write(mset),
+    .complexity("O(N) where N is the number of keys to set.")
+    .across_shards(AcrossShards::ByArguments(mset_across_shards)),
+    run: Run::Write(Propagation::BlindWrite, mset),
 };
 
 /// `MSETNX key value [key value …]`
-pub(super) const MSETNX: Command = Command {
+const MSETNX: Command = Command {
     spec: Spec::new(
         "msetnx",
         Group::String,
@@ -40,14 +44,15 @@ pub(super) const MSETNX: Command = Command {
     )
     .args(&[block("data", &[key("key").access(KeyAccess::CREATE), string("value")]).multiple()])
     .flags(Flags::DENYOOM)
-    .complexity("O(N) where N is the number of keys to set."),
-    run: Run::Write(msetnx),
+    .complexity("O(N) where N is the number of keys to set.")
+    .across_shards(AcrossShards::ByArguments(msetnx_across_shards)),
+    run: Run::Write(Propagation::Verbatim, msetnx),
 };
 
 /// `MSETEX numkeys key value [key value …] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
 ///
 /// The semantics are those of Redis 8.4 and Valkey 9.1.
-pub(super) const MSETEX: Command = Command {
+const MSETEX: Command = Command {
     spec: Spec::new(
         "msetex",
         Group::String,
@@ -71,12 +76,28 @@ pub(super) const MSETEX: Command = Command {
         None,
     ])
     .flags(Flags::DENYOOM)
-    .complexity("O(N) where N is the number of keys to set."),
-    run: Run::Write(msetex),
+    .complexity("O(N) where N is the number of keys to set.")
+    .across_shards(AcrossShards::ByArguments(msetex_across_shards)),
+    run: Run::Write(Propagation::Values, msetex),
 };
 
 const INVALID_NUMKEYS: CommandError = CommandError::fixed("ERR invalid numkeys value");
 const COUNT_MISMATCH: CommandError = CommandError::fixed("ERR wrong number of key-value pairs");
+
+fn mset_across_shards(args: &Args<'_>, _: usize) -> Option<AcrossShards> {
+    (args.len() % 2 == 1).then_some(AcrossShards::Split(KeyMerge::First))
+}
+
+fn msetnx_across_shards(args: &Args<'_>, _: usize) -> Option<AcrossShards> {
+    (args.len() % 2 == 1).then_some(AcrossShards::Inspect(Inspection::SetIf { exists: false }))
+}
+
+fn msetex_across_shards(args: &Args<'_>, key_count: usize) -> Option<AcrossShards> {
+    let has_option = |name| args.find_keyword(2 + 2 * key_count, name).is_some();
+    let exists = has_option("xx");
+    let condition = (exists || has_option("nx")).then_some(Inspection::SetIf { exists });
+    condition.map(AcrossShards::Inspect).or(Some(AcrossShards::Split(KeyMerge::First)))
+}
 
 fn mset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     check_pairs(&args, "mset")?;

@@ -8,22 +8,24 @@ use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
 use crate::command::options::integer as parse_integer;
 use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key, string};
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{OFFSET_OUT_OF_RANGE, Result, STRING_TOO_LONG};
 use crate::keyspace::StringRef;
 use crate::settings::Settings;
 
+pub(super) const COMMANDS: &[Command] = &[APPEND, SETRANGE, GETRANGE, SUBSTR];
+
 /// APPEND key value
-pub(super) const APPEND: Command = Command {
+const APPEND: Command = Command {
     spec: Spec::new("append", Group::String, "2.0.0", "Appends to the string at a key.")
         .args(&[key("key").access(KeyAccess::INSERT), string("value")])
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .growth(MemoryGrowth::AppendsToString),
-    run: Run::Write(append),
+    run: Run::Write(Propagation::Verbatim, append),
 };
 
 /// SETRANGE key offset value
-pub(super) const SETRANGE: Command = Command {
+const SETRANGE: Command = Command {
     spec: Spec::new(
         "setrange",
         Group::String,
@@ -33,11 +35,11 @@ pub(super) const SETRANGE: Command = Command {
     .args(&[key("key").access(KeyAccess::MODIFY), integer("offset"), string("value")])
     .flags(Flags::DENYOOM)
     .growth(MemoryGrowth::ExtendsString(setrange_required_len)),
-    run: Run::Write(setrange),
+    run: Run::Write(Propagation::Verbatim, setrange),
 };
 
 /// GETRANGE key start end
-pub(super) const GETRANGE: Command = Command {
+const GETRANGE: Command = Command {
     spec: Spec::new("getrange", Group::String, "2.4.0", "Returns a substring of a string.")
         .args(&[key("key"), integer("start"), integer("end")])
         .complexity("O(N) where N is the length of the returned string.")
@@ -46,7 +48,7 @@ pub(super) const GETRANGE: Command = Command {
 };
 
 /// SUBSTR key start end
-pub(super) const SUBSTR: Command = Command {
+const SUBSTR: Command = Command {
     spec: Spec::new(
         "substr",
         Group::String,

@@ -9,16 +9,18 @@ use crate::command::effects::EventClass;
 use crate::command::spec::{
     Flags, Group, KeyAccess, ReplySize, Spec, integer, key, one_of, string, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::expiry_options::{
     EXPIRATION_OR_KEEPTTL, TimeUnit, TtlOption, parse_positive_expire_time,
 };
 use crate::error::{Result, SYNTAX};
 use crate::keyspace::Key;
 
+pub(super) const COMMANDS: &[Command] = &[SET, SETNX, SETEX, PSETEX, GETSET];
+
 /// `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX s |
 /// PX ms | EXAT s | PXAT ms | KEEPTTL]`
-pub(super) const SET: Command = Command {
+const SET: Command = Command {
     spec: Spec::new(
         "set",
         Group::String,
@@ -43,20 +45,21 @@ pub(super) const SET: Command = Command {
         token("get", "GET").optional(),
         EXPIRATION_OR_KEEPTTL,
     ])
-    .flags(Flags::DENYOOM),
-    run: Run::Write(set),
+    .flags(Flags::DENYOOM)
+    .narrow_access(set_access),
+    run: Run::Write(Propagation::ByArguments(set_propagation), set),
 };
 
 /// SETNX key value
-pub(super) const SETNX: Command = Command {
+const SETNX: Command = Command {
     spec: Spec::new("setnx", Group::String, "1.0.0", "Sets a string if the key does not exist.")
         .args(&[key("key").access(KeyAccess::CREATE), string("value")])
         .flags(Flags::DENYOOM.or(Flags::FAST)),
-    run: Run::Write(setnx),
+    run: Run::Write(Propagation::Verbatim, setnx),
 };
 
 /// SETEX key seconds value
-pub(super) const SETEX: Command = Command {
+const SETEX: Command = Command {
     spec: Spec::new(
         "setex",
         Group::String,
@@ -65,11 +68,13 @@ pub(super) const SETEX: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::OVERWRITE), integer("seconds"), string("value")])
     .flags(Flags::DENYOOM),
-    run: Run::Write(|cx, args, reply| set_with_ttl(cx, args, reply, TimeUnit::Seconds, "setex")),
+    run: Run::Write(Propagation::Values, |cx, args, reply| {
+        set_with_ttl(cx, args, reply, TimeUnit::Seconds, "setex")
+    }),
 };
 
 /// PSETEX key milliseconds value
-pub(super) const PSETEX: Command = Command {
+const PSETEX: Command = Command {
     spec: Spec::new(
         "psetex",
         Group::String,
@@ -78,13 +83,13 @@ pub(super) const PSETEX: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::OVERWRITE), integer("milliseconds"), string("value")])
     .flags(Flags::DENYOOM),
-    run: Run::Write(|cx, args, reply| {
+    run: Run::Write(Propagation::Values, |cx, args, reply| {
         set_with_ttl(cx, args, reply, TimeUnit::Milliseconds, "psetex")
     }),
 };
 
 /// GETSET key value
-pub(super) const GETSET: Command = Command {
+const GETSET: Command = Command {
     spec: Spec::new(
         "getset",
         Group::String,
@@ -94,7 +99,7 @@ pub(super) const GETSET: Command = Command {
     .args(&[key("key").access(KeyAccess::EXCHANGE), string("value")])
     .flags(Flags::DENYOOM.or(Flags::FAST))
     .reply_size(ReplySize::Value),
-    run: Run::Write(getset),
+    run: Run::Write(Propagation::Values, getset),
 };
 
 /// The options of `SET`.
@@ -142,6 +147,15 @@ impl<'a> Options<'a> {
         }
         self.comparison.map_or(Ok(true), |comparison| comparison.is_met(cx.string(key)?))
     }
+}
+
+/// Without `GET`, the key is not read.
+fn set_access(args: &Args<'_>) -> Option<KeyAccess> {
+    args.find_keyword(3, "get").is_none().then_some(KeyAccess::OVERWRITE)
+}
+
+fn set_propagation(args: &Args<'_>) -> Propagation {
+    if args.len() == 3 { Propagation::BlindWrite } else { Propagation::Values }
 }
 
 fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

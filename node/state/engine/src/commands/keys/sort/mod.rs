@@ -22,18 +22,20 @@ use crate::command::context::{Expiry, ReadCx, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::{LIST_OVERHEAD, MemoryGrowth, REPEATED_WORK_MAX, SizeMeter};
 use crate::command::spec::{
-    Arg, BeginSearch, Categories, Flags, Group, KeyAccess, KeySpec, KeywordOption, Spec, block,
-    integer, key, one_of, pattern as pattern_arg, token,
+    AcrossShards, Arg, BeginSearch, Categories, Flags, Group, KeyAccess, KeySpec, KeywordOption,
+    Spec, Traits, block, integer, key, one_of, pattern as pattern_arg, token,
 };
-use crate::command::{Args, Command, Run};
+use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::elements;
 use crate::error::{CommandError, OUT_OF_RANGE, Result};
 use crate::keyspace::Value;
 use crate::types::{End, List, ListLimits};
 
+pub(super) const COMMANDS: &[Command] = &[SORT, SORT_RO];
+
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE
 /// destination]`
-pub(super) const SORT: Command = Command {
+const SORT: Command = Command {
     spec: Spec::new(
         "sort",
         Group::Generic,
@@ -54,12 +56,14 @@ pub(super) const SORT: Command = Command {
     .complexity(COMPLEXITY)
     .categories(CATEGORIES)
     .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
-    .growth(MemoryGrowth::Unbounded),
-    run: Run::Write(sort),
+    .growth(MemoryGrowth::Unbounded)
+    .across_shards(AcrossShards::Copy)
+    .traits(Traits::SORT_PATTERNS),
+    run: Run::Write(Propagation::Values, sort),
 };
 
 /// `SORT_RO` key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA]
-pub(super) const SORT_RO: Command = Command {
+const SORT_RO: Command = Command {
     spec: Spec::new(
         "sort_ro",
         Group::Generic,
@@ -72,7 +76,9 @@ pub(super) const SORT_RO: Command = Command {
     .superlinear()
     .complexity(COMPLEXITY)
     .categories(CATEGORIES)
-    .flags(Flags::MOVABLE_KEYS),
+    .flags(Flags::MOVABLE_KEYS)
+    .across_shards(AcrossShards::Copy)
+    .traits(Traits::SORT_PATTERNS),
     run: Run::Read(sort_ro),
 };
 
@@ -124,7 +130,7 @@ pub fn check_sort_pattern_slots(
     command: &Command,
     args: &Args<'_>,
 ) -> Result {
-    if !matches!(command.spec.name, "sort" | "sort_ro") {
+    if !command.spec.traits.has(Traits::SORT_PATTERNS) {
         return Ok(());
     }
     let Ok(query) = Query::parse(args, true) else { return Ok(()) };
@@ -148,7 +154,7 @@ pub fn check_sort_pattern_slots(
 /// If the request is a `SORT` that reads keys through patterns, returns the ACL error for a user
 /// who may not read all keys.
 pub fn sort_pattern_acl_error(command: &Command, args: &Args<'_>) -> Option<CommandError> {
-    if !matches!(command.spec.name, "sort" | "sort_ro") {
+    if !command.spec.traits.has(Traits::SORT_PATTERNS) {
         return None;
     }
     let query = Query::parse(args, true).ok()?;
@@ -307,12 +313,10 @@ mod tests {
             quoris_resp::split_words(line.as_bytes(), &mut spans, &mut bytes)
                 .expect("the line should have no unbalanced quotes");
             let args = Args::new(&bytes, &spans);
-            let mut command = SORT;
-            if args.get(0) != b"SORT" {
-                command.spec.name = if line.starts_with('S') { "sort_ro" } else { "lpush" };
-            }
+            let table = crate::CommandTable::from_commands(crate::commands::all());
+            let (_, command) = table.find(&args[0]).expect("the command exists");
             assert_eq!(
-                check_sort_pattern_slots(&Colocation::default(), 0, &command, &args),
+                check_sort_pattern_slots(&Colocation::default(), 0, command, &args),
                 expected,
                 "{line}"
             );
