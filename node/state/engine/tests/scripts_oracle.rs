@@ -40,7 +40,7 @@ use crate::support::server::{Product, Server};
 use crate::support::session::{START_MS, Session};
 
 /// The tags of commands that Redis 8.8 answers differently.
-const DIFFERENCES: [&str; 14] = [
+const DIFFERENCES: [&str; 13] = [
     // Redis allocates memory for `COUNT` entries in advance, which fails for the largest count.
     "differs-allocation",
     // Redis follows a clock that moves backward, but the time of log entries does not.
@@ -67,8 +67,6 @@ const DIFFERENCES: [&str; 14] = [
     "differs-purge",
     // Streams have no radix tree, so `XINFO STREAM` only estimates its number of nodes.
     "differs-radix-tree",
-    // `RESTORE` with `REPLACE` keeps the LFU counter of the replaced key, and Redis resets it.
-    "differs-restore-frequency",
     // Functions can use Valkey's name `server` for the API.
     "differs-server-api",
 ];

@@ -261,6 +261,7 @@ impl WriteCx<'_> {
     }
 
     /// Sets a key's idle time in seconds or its LFU counter, whichever the eviction policy tracks.
+    /// If that one is not given, the key counts as new.
     pub(crate) fn set_lru_or_lfu(
         &mut self,
         key: &Key<'_>,
@@ -268,10 +269,8 @@ impl WriteCx<'_> {
         frequency: Option<u8>,
     ) {
         let clock = self.clock();
-        if let Some(entry) = self.keyspace.database_mut(self.db).get_mut(key)
-            && let Some(access) = clock.encode(idle_seconds, frequency)
-        {
-            entry.set_access(access);
+        if let Some(entry) = self.keyspace.database_mut(self.db).get_mut(key) {
+            entry.set_access(clock.encode(idle_seconds, frequency).unwrap_or(clock.initial()));
         }
     }
 
