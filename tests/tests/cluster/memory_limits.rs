@@ -139,6 +139,7 @@ fn node_that_is_too_small_is_refused_and_does_not_stop_writes() {
 
     cluster.nodes[follower].kill();
     cluster.nodes[follower].set_launcher(&["prlimit", "--as=350000000"]);
+    cluster.nodes[follower].allow_crash("memory allocation of", "its data no longer fits");
     cluster.nodes[follower].run_until_exit();
     assert_eq!(query_text(address, "SETRANGE k 10000000 x"), "10000001");
 }
