@@ -1,6 +1,7 @@
 //! Collects and orders the elements for `SORT`. An element's "weight" is the value that it is
 //! sorted by: the value of the `BY` pattern, or else the element itself.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::ops::Range;
@@ -10,6 +11,7 @@ use super::query::Query;
 use crate::command::growth::logical_bytes;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, WRONG_TYPE};
 use crate::keyspace::ValueRef;
+use crate::types::Members;
 
 const NOT_NUMBERS: CommandError =
     CommandError::fixed("ERR One or more scores can't be converted into double");
@@ -73,13 +75,13 @@ pub(super) fn sorted_elements(
     if query.keeps_order() {
         // Redis sorts a set anyway if the result is stored or returned to a script, because its
         // sets have no deterministic order.
-        if !(matches!(value, ValueRef::Set(_)) && (query.store.is_some() || query.in_script)) {
-            return Ok(copy_elements(source, query.limit_range(len), len, query.descending));
-        }
-        let mut result = copy_elements(source, 0..len, len, false);
-        sort_by(&mut result, query, |left, right| left.1.cmp(right.1));
-        result.ranges = result.ranges[query.limit_range(len)].to_vec();
-        return Ok(result);
+        let range = query.limit_range(len);
+        return Ok(match value {
+            ValueRef::Set(set) if query.store.is_some() || query.in_script => {
+                select_members(set.at(keys.now_ms), range, query.descending)
+            }
+            _ => copy_elements(source, range, len, query.descending),
+        });
     }
     let mut result = copy_elements(source, 0..len, len, false);
     let by = query.by.map_or(Pattern::Element, Pattern::new);
@@ -124,6 +126,43 @@ fn copy_elements(
         }
         ValueRef::String(_) | ValueRef::Hash(_) | ValueRef::Boxed(_) => {
             unreachable!("the type was checked")
+        }
+    }
+    result
+}
+
+/// Copies the members in `range` of a set's bytewise order, or of its reverse.
+///
+/// Only the range was checked against the memory limit, so the set is not copied. Each pass over it
+/// finds the next members in order: as many as the range has, or an eighth of the set.
+fn select_members(set: Members<'_>, range: Range<usize>, reversed: bool) -> Elements {
+    let mut result = Elements::default();
+    let precedes = |left: &[u8], right: &[u8]| if reversed { left > right } else { left < right };
+    let (mut rank, mut previous) = (0, None::<Vec<u8>>);
+    while result.len() < range.len() {
+        let count = range.len().max(set.len().div_ceil(8)).min(range.end - rank);
+        let mut next = BTreeSet::<Vec<u8>>::new();
+        for member in set.iter() {
+            member.with_bytes(|text| {
+                if previous.as_ref().is_some_and(|previous| !precedes(previous, text)) {
+                    return;
+                }
+                next.insert(text.to_vec());
+                if next.len() > count {
+                    if reversed {
+                        next.pop_first()
+                    } else {
+                        next.pop_last()
+                    };
+                }
+            });
+        }
+        while let Some(member) = if reversed { next.pop_last() } else { next.pop_first() } {
+            if range.contains(&rank) {
+                result.push(&member);
+            }
+            rank += 1;
+            previous = Some(member);
         }
     }
     result
