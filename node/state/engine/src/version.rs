@@ -10,16 +10,15 @@
 //! - A request that only the newer release accepts is rejected with [`UPGRADE_PENDING`].
 //!
 //! A new command declares [its version](crate::command::spec::Spec::min_engine_version) instead. An
-//! older replica stops on an unknown command, so [`Command::check_version`] must precede the log. It
-//! runs wherever a command is resolved for the first time: in a client's request, a script's call,
-//! and an upstream master's stream. A logged command is never rejected, because a transaction's
-//! coordinator can learn of a new version before the leader that stamps its parts.
+//! older replica stops on an unknown command, so [the check](crate::Command::check_version) must
+//! precede the log. It runs wherever a command is resolved for the first time: in a client's request,
+//! a script's call, and an upstream master's stream. A logged command is never rejected, because a
+//! transaction's coordinator can learn of a new version before the leader that stamps its parts.
 //!
 //! Reads and scripts run on one node, and always use the newest behavior. The writes that a script
 //! calls are gated like any other.
 
-use crate::command::Command;
-use crate::error::{CommandError, Result};
+use crate::error::CommandError;
 
 /// The newest engine version that this release supports.
 pub const VERSION: u32 = quoris_types::version::NEWEST;
@@ -29,12 +28,3 @@ pub const UPGRADE_PENDING: CommandError = CommandError::fixed(quoris_types::with
     UpgradePending,
     "ERR This form of the command is available after cluster-cli upgrade finalize"
 ));
-
-impl Command {
-    /// # Errors
-    /// Returns [`UPGRADE_PENDING`] if the command is newer than `engine_version`.
-    #[inline]
-    pub fn check_version(&self, engine_version: u32) -> Result {
-        if engine_version < self.spec.min_engine_version { Err(UPGRADE_PENDING) } else { Ok(()) }
-    }
-}

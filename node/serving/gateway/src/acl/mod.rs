@@ -17,7 +17,6 @@ mod claim;
 mod confirmation;
 mod lease;
 mod log;
-mod requirement;
 
 use std::cell::{Cell, Ref, RefCell};
 use std::net::IpAddr;
@@ -34,7 +33,6 @@ pub use self::claim::proof_context;
 use self::confirmation::Confirmation;
 use self::lease::Lease;
 pub use self::log::{Context, Log, MERGE_WINDOW_MS, Reason};
-pub use self::requirement::Requirement;
 use crate::clients::Clients;
 use crate::observe::Instruments;
 use crate::pubsub::Hub;

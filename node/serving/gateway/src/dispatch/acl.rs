@@ -8,9 +8,8 @@ use quoris_engine::{Args, Run};
 
 use super::checks::Refusal;
 use super::run::{Runner, StepResult};
-use crate::acl::{Context, Requirement};
-use crate::registry::node_error;
-use crate::registry::{CommandEntry, MultiRole};
+use crate::acl::Context;
+use crate::registry::{CommandEntry, MultiRole, Requirement, node_error};
 use crate::session::ConnectionState;
 use crate::users::DEFAULT_USER;
 

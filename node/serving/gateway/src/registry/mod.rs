@@ -2,6 +2,7 @@
 
 pub mod node_error;
 mod renamed;
+mod requirement;
 mod scope;
 
 use std::cell::Cell;
@@ -16,8 +17,8 @@ use quoris_shard_api::CommandInfo;
 
 pub use self::renamed::RenameError;
 pub(crate) use self::renamed::{RenamedCommands, ResolvedName};
+pub use self::requirement::Requirement;
 pub use self::scope::{Merge, NodeReply, Required, Scope, ShardMerge};
-pub use crate::acl::Requirement;
 
 /// How a command behaves with respect to `MULTI`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

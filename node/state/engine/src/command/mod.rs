@@ -33,6 +33,7 @@ use crate::command::spec::{
 use crate::error::{CommandError, Result, SLOT_MIGRATING};
 use crate::keyspace::Keyspace;
 pub use crate::keyspace::PreparedKey;
+use crate::version::UPGRADE_PENDING;
 
 /// Handler of a read-only command.
 pub type ReadHandler = fn(&ReadCx<'_>, Args<'_>, &mut Writer<'_>) -> Result;
@@ -66,6 +67,13 @@ pub struct Command {
 }
 
 impl Command {
+    /// # Errors
+    /// Returns [`UPGRADE_PENDING`] if the command is newer than `engine_version`.
+    #[inline]
+    pub fn check_version(&self, engine_version: u32) -> Result {
+        if engine_version < self.spec.min_engine_version { Err(UPGRADE_PENDING) } else { Ok(()) }
+    }
+
     /// The positions of the keys in `args`.
     pub fn key_indexes(&self, args: &Args<'_>) -> Vec<usize> {
         let mut indexes = Vec::new();

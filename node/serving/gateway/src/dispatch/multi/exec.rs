@@ -13,15 +13,13 @@ use quoris_shard_api::{
 };
 
 use super::{SETTING_COMMAND, as_replicated_write, parse_conditions};
-use crate::acl::Requirement;
 use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::dispatch::checks::{Access, Checked, Refusal, Subject};
 use crate::dispatch::forward::PUBLISH_COMMAND;
 use crate::dispatch::run::{Runner, StepResult};
 use crate::gateway::chunk::ParsedCommand;
 use crate::observe::ExecutedCommand;
-use crate::registry::node_error;
-use crate::registry::{CommandEntry, MultiRole};
+use crate::registry::{CommandEntry, MultiRole, Requirement, node_error};
 use crate::session::{ConnectionState, apply_reply_mode};
 
 /// Whether a command that is read-only when queued is still read-only at `EXEC`. A function may be

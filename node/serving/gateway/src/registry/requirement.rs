@@ -4,7 +4,7 @@ use quoris_engine::Args;
 use quoris_engine::spec::{Flags, Group};
 use quoris_shard_api::Keys;
 
-use crate::registry::CommandEntry;
+use super::CommandEntry;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requirement {
