@@ -103,6 +103,11 @@ impl Scenario {
         self.plan().schedule.iter().map(|fault| format!("{fault:?}")).collect()
     }
 
+    /// Returns the workloads that the run uses.
+    pub fn workloads(&self) -> Vec<Workload> {
+        self.plan().workloads
+    }
+
     /// Runs the scenario to completion.
     pub fn run(&self) -> Report {
         let Plan { profile, spec, workloads, schedule, mut rng } = self.plan();

@@ -16,32 +16,48 @@ fn simulate(arguments: &[&str]) -> Output {
         .expect("failed to run the simulate binary")
 }
 
+/// One scenario for each fault profile.
+fn profile_scenarios() -> impl Iterator<Item = Scenario> {
+    let profiles = FaultProfile::value_variants().iter().zip(1..);
+    profiles.map(|(profile, seed)| Scenario { profile: Some(*profile), ..Scenario::new(seed) })
+}
+
+/// The profiles that run twice, each time in a process of its own.
+const REPEATED_PROFILES: [FaultProfile; 3] =
+    [FaultProfile::Moves, FaultProfile::Memory, FaultProfile::Maintenance];
+
 #[test]
-fn same_seed_gives_same_trace_across_processes() {
-    for profile in ["migrations", "memory", "maintenance"] {
-        let arguments = ["--in-process", "--from", "4711", "--profile", profile, "--trace"];
+fn invariants_hold_and_the_same_seed_gives_the_same_trace_across_processes() {
+    for Scenario { seed, profile, .. } in profile_scenarios() {
+        let Some(profile) = profile.filter(|it| REPEATED_PROFILES.contains(it)) else { continue };
+        let (seed, value) = (seed.to_string(), profile.to_possible_value().unwrap());
+        let arguments = ["--in-process", "--from", &seed, "--profile", value.get_name(), "--trace"];
         let (first, second) = (simulate(&arguments), simulate(&arguments));
         assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stdout));
         assert!(first.stdout.len() > 10_000, "the trace is too short");
-        assert!(first.stdout == second.stdout, "{profile}: one seed gave two different traces");
+        assert!(first.stdout == second.stdout, "{profile:?}: one seed gave two different traces");
     }
 }
 
 #[test]
-fn invariants_hold_in_every_profile() {
-    for (profile, seed) in FaultProfile::value_variants().iter().zip(1..) {
-        let report = Scenario { profile: Some(*profile), ..Scenario::new(seed) }.run();
-        assert_eq!(report.violation, None, "{profile:?}, seed {seed}");
+fn invariants_hold_in_the_other_profiles() {
+    for scenario in profile_scenarios() {
+        let Some(profile) = scenario.profile.filter(|it| !REPEATED_PROFILES.contains(it)) else {
+            continue;
+        };
+        let report = scenario.run();
+        assert_eq!(report.violation, None, "{profile:?}, seed {}", scenario.seed);
         // The only workload of that profile checks its replies itself, and records no operations.
-        if *profile != FaultProfile::Colocation {
+        if profile != FaultProfile::Colocation {
             assert!(report.operations.len() > 100, "{profile:?}: too few operations");
         }
     }
 }
 
 #[test]
-fn invariants_hold_for_every_workload() {
-    for workload in Workload::value_variants() {
+fn invariants_hold_for_the_workloads_that_the_profile_tests_omit() {
+    let covered: Vec<Workload> = profile_scenarios().flat_map(|it| it.workloads()).collect();
+    for workload in Workload::value_variants().iter().filter(|it| !covered.contains(it)) {
         let (profile, workload) = (Some(FaultProfile::Outages), Some(*workload));
         let report = Scenario { profile, workload, ..Scenario::new(1) }.run();
         assert_eq!(report.violation, None, "{workload:?}");
@@ -73,7 +89,8 @@ fn idle_traffic_per_node_does_not_grow_with_the_cluster() {
 /// that the others lost.
 #[test]
 fn detects_missing_fsync_and_prints_a_shrunk_replay_command() {
-    let output = simulate(&["--profile", "outages", "--lying-disks", "--failures", "1"]);
+    let output =
+        simulate(&["--profile=outages", "--workload=registers", "--lying-disks", "--failures=1"]);
     let stdout = String::from_utf8_lossy(&output.stdout);
     let (_, command) = stdout.split_once("to replay: make sim ARGS='").expect("no run failed");
     assert!(command.contains("--skip="), "no fault was left out: {stdout}");

@@ -6,13 +6,12 @@ use std::time::Instant;
 
 use quoris_engine::{Engine, Seeds, Settings};
 use quoris_resp::Protocol;
-use quoris_script::LuaHost;
 
 use super::grammar::Request;
 use super::scripted::unwrap_script;
 use crate::support::reply::Reply;
 use crate::support::server::{Product, Server};
-use crate::support::session::Session;
+use crate::support::session::{Session, host_scripts};
 
 /// Commands that remove all data, scripts and functions.
 const FLUSH_COMMANDS: [&[&str]; 3] = [&["FLUSHALL"], &["SCRIPT", "FLUSH"], &["FUNCTION", "FLUSH"]];
@@ -107,7 +106,7 @@ impl Harness {
         self.has_run_sort = false;
         self.session = Session { checks_follower: true, ..Session::new(7) };
         self.session.engine = Engine::new(settings, Seeds { hash: [7; 16] });
-        self.session.engine.set_script_host(Box::new(LuaHost::new()));
+        host_scripts(&mut self.session.engine);
         self.session.protocol = if profile.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
         self.clock_stopped_at = Instant::now();
         self.session.now_ms = self.server_time_ms();
