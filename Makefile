@@ -150,5 +150,5 @@ coverage: ## Measure the line coverage of bus, consensus, shard and cluster unde
 
 # The environment of `cargo run` would make the nested build recompile ring and its dependents.
 mutants: ## Mutation testing: check that the simulation detects each injected bug; MUTANTS=name selects some
-	$(CARGO) build --profile sim --locked -p quoris-simulation --bin mutants
-	target/sim/mutants $(MUTANTS)
+	$(BUILD_PROGRAMS) --bin mutants
+	target/debug/mutants $(MUTANTS)
