@@ -1,7 +1,6 @@
 //! Collects and orders the elements for `SORT`. An element's "weight" is the value that it is
 //! sorted by: the value of the `BY` pattern, or else the element itself.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::ops::Range;
@@ -11,7 +10,7 @@ use super::query::Query;
 use crate::command::growth::logical_bytes;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, WRONG_TYPE};
 use crate::keyspace::ValueRef;
-use crate::types::Members;
+use crate::types::{Element, Members};
 
 const NOT_NUMBERS: CommandError =
     CommandError::fixed("ERR One or more scores can't be converted into double");
@@ -78,7 +77,7 @@ pub(super) fn sorted_elements(
         let range = query.limit_range(len);
         return Ok(match value {
             ValueRef::Set(set) if query.store.is_some() || query.in_script => {
-                select_members(set.at(keys.now_ms), range, query.descending)
+                select_members(set.at(keys.now_ms), range, query.descending, max_bytes)
             }
             _ => copy_elements(source, range, len, query.descending),
         });
@@ -133,37 +132,36 @@ fn copy_elements(
 
 /// Copies the members in `range` of a set's bytewise order, or of its reverse.
 ///
-/// Only the range was checked against the memory limit, so the set is not copied. Each pass over it
-/// finds the next members in order: as many as the range has, or an eighth of the set.
-fn select_members(set: Members<'_>, range: Range<usize>, reversed: bool) -> Elements {
-    let mut result = Elements::default();
-    let precedes = |left: &[u8], right: &[u8]| if reversed { left > right } else { left < right };
-    let (mut rank, mut previous) = (0, None::<Vec<u8>>);
+/// Only the range was checked against `max_bytes`. If the members before it exceed that limit, the
+/// set is visited up to eight times, and each pass finds the next members in order.
+fn select_members(
+    set: Members<'_>,
+    range: Range<usize>,
+    reversed: bool,
+    max_bytes: usize,
+) -> Elements {
+    let compare = |left: &Element<'_>, right: &Element<'_>| {
+        let ordering = left.with_bytes(|left| right.with_bytes(|right| left.cmp(right)));
+        if reversed { ordering.reverse() } else { ordering }
+    };
+    let count_max = (max_bytes / SORT_BYTES_PER_ELEMENT).max(set.len().div_ceil(8));
+    let (mut result, mut rank, mut previous) = (Elements::default(), 0, None);
     while result.len() < range.len() {
-        let count = range.len().max(set.len().div_ceil(8)).min(range.end - rank);
-        let mut next = BTreeSet::<Vec<u8>>::new();
-        for member in set.iter() {
-            member.with_bytes(|text| {
-                if previous.as_ref().is_some_and(|previous| !precedes(previous, text)) {
-                    return;
-                }
-                next.insert(text.to_vec());
-                if next.len() > count {
-                    if reversed {
-                        next.pop_first()
-                    } else {
-                        next.pop_last()
-                    };
-                }
-            });
-        }
-        while let Some(member) = if reversed { next.pop_last() } else { next.pop_first() } {
-            if range.contains(&rank) {
-                result.push(&member);
+        let count = count_max.min(range.end - rank);
+        let mut next = Vec::with_capacity(set.len().min(2 * count));
+        for member in set.iter().filter(|it| previous.is_none_or(|at| compare(it, &at).is_gt())) {
+            if next.len() == 2 * count {
+                next.select_nth_unstable_by(count, compare);
+                next.truncate(count);
             }
-            rank += 1;
-            previous = Some(member);
+            next.push(member);
         }
+        next.sort_unstable_by(compare);
+        next.truncate(count);
+        for member in next.iter().skip(range.start.saturating_sub(rank)) {
+            member.with_bytes(|text| result.push(text));
+        }
+        (rank, previous) = (rank + count, next.pop());
     }
     result
 }
@@ -211,4 +209,37 @@ fn sort_by(
         if query.descending { ordering.reverse() } else { ordering }
     });
     result.ranges = order.into_iter().map(|index| ranges[index].clone()).collect();
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::format;
+    use alloc::string::String;
+
+    use super::*;
+    use crate::Settings;
+    use crate::types::{KeyHasher, Set, SetLimits};
+
+    #[test]
+    fn selection_of_members_does_not_depend_on_the_number_of_passes() {
+        let limits = SetLimits::new(&Settings::default(), &KeyHasher::new([7; 16]));
+        let name =
+            |n: usize| format!("{}{}", n * 37 % 100, if n.is_multiple_of(3) { "x" } else { "" });
+        let mut names: Vec<String> = (0..100).map(name).collect();
+        let mut set = Set::default();
+        for name in &names {
+            set.insert(Element::from_bytes(name.as_bytes()), &limits);
+        }
+        names.sort_unstable();
+        for reversed in [false, true] {
+            for range in [0..0, 50..50, 0..1, 0..100, 12..14, 13..26, 40..90, 99..100] {
+                for max_bytes in [0, 20 * SORT_BYTES_PER_ELEMENT, usize::MAX] {
+                    let selected = select_members(set.at(0), range.clone(), reversed, max_bytes);
+                    let expected = names[range.clone()].iter().map(String::as_bytes);
+                    assert!(selected.iter().eq(expected), "{range:?}, {reversed}, {max_bytes}");
+                }
+            }
+            names.reverse();
+        }
+    }
 }
