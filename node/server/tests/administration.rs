@@ -335,11 +335,15 @@ fn monitor_shows_commands_and_redacts_secrets() {
         let mut client = Client::connect(&server).await;
         client.send(b"SELECT 2\r\nSET a \"x\\n\"\r\nCONFIG GET port\r\n").await;
         client.expect("+OK\r\n+OK\r\n").await;
-        client.send(b"AUTH secret\r\nGET a\r\n").await;
+        client.send(b"AUTH secret\r\n").await;
+        client.send(b"HELLO 2 SETNAME auth AUTH a secret AUTH b secret\r\n").await;
+        client.send(b"MIGRATE host 1 '' 0 1 AUTH2 keys secret KEYS auth b\r\nGET a\r\n").await;
         for expected in [
             "\"SELECT\" \"2\"",
             "\"SET\" \"a\" \"x\\n\"",
             "\"AUTH\" \"(redacted)\"",
+            r#""HELLO" "2" "SETNAME" "auth" "AUTH" "(redacted)" "(redacted)" "AUTH" "(redacted)" "(redacted)""#,
+            r#""MIGRATE" "host" "1" "" "0" "1" "AUTH2" "(redacted)" "(redacted)" "KEYS" "auth" "b""#,
             "\"GET\" \"a\"",
         ] {
             let line = monitor.read_line().await;

@@ -7,6 +7,7 @@ use quoris_resp::{Protocol, Writer, parse_i64};
 
 use super::authentication::authenticate;
 use super::connection::LOGIN_FLAGS;
+use super::secrets::{Values, secret_values};
 use crate::declare::{NodeCommand, NodeCx, Scope};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[HELLO];
@@ -33,8 +34,11 @@ const HELLO: NodeCommand = NodeCommand::new(
 );
 
 fn credentials(args: &Args<'_>) -> Vec<usize> {
-    let option = args.find_keyword(2, "auth").filter(|index| index + 2 < args.len());
-    option.map_or_else(Vec::new, |index| vec![index + 1, index + 2])
+    secret_values(args, 2, |option| match option {
+        b"auth" => Values::Secret(2),
+        b"setname" => Values::Public(1),
+        _ => Values::Public(0),
+    })
 }
 
 fn hello(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

@@ -12,6 +12,7 @@ use quoris_interop::migrate::MigrateTask;
 use quoris_resp::Writer;
 use tokio::sync::oneshot;
 
+use super::secrets::{Values, secret_values};
 use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::server::Server;
 
@@ -66,13 +67,12 @@ const MIGRATE: NodeCommand = NodeCommand::new(
 );
 
 fn credentials(args: &Args<'_>) -> Vec<usize> {
-    // Everything after `KEYS` is a key, even if it looks like an option.
-    let end = args.find_keyword(6, "keys").unwrap_or(args.len());
-    let values_after = |option, count: usize| {
-        let first = args.find_keyword(6, option).map_or(end, |index| index + 1);
-        first..(first + count).min(end)
-    };
-    values_after("auth", 1).chain(values_after("auth2", 2)).collect()
+    secret_values(args, 6, |option| match option {
+        b"auth" => Values::Secret(1),
+        b"auth2" => Values::Secret(2),
+        b"keys" => Values::Public(args.len()),
+        _ => Values::Public(0),
+    })
 }
 
 fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {

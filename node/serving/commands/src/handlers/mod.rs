@@ -32,6 +32,7 @@ mod pubsub;
 mod replicaof;
 mod replication;
 pub(crate) mod script;
+mod secrets;
 mod server;
 mod slowlog;
 
