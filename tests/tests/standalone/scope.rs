@@ -190,6 +190,17 @@ fn check_redirects(cluster: &Cluster) {
 }
 
 #[test]
+fn transactions_can_ask_all_nodes_about_their_memory() {
+    let cluster = start(1, 3, &[]);
+    for mut client in connect_to_each(&cluster) {
+        for (other, reply) in [("PING", "PONG"), ("EXISTS b", "0"), ("SET a 1", "OK")] {
+            let replies = client.call(&format!("MULTI; {other}; MEMORY PURGE; EXEC"));
+            assert_eq!(replies, format!("OK; QUEUED; QUEUED; [{reply} OK]"));
+        }
+    }
+}
+
+#[test]
 fn scripts_cannot_run_commands_for_all_nodes() {
     let cluster = start(1, 3, &[]);
     let reply = connect(&cluster, 0).call("EVAL \"return redis.pcall('SLOWLOG', 'LEN')\" 0");

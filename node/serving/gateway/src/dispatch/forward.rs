@@ -335,7 +335,7 @@ impl Runner<'_> {
 
     fn observes_data(&self, transaction: &Transaction) -> bool {
         let registry = &self.gateway.registry;
-        transaction.requests().any(|(_, it)| registry.entry(it.command_index).observes_data)
+        transaction.requests().any(|(_, it)| registry.entry(it.command_index).observes_leader())
     }
 
     /// Decides where a queued command runs.
@@ -363,10 +363,10 @@ impl Runner<'_> {
                 Part::Error(node_error::NOT_IN_EXEC)
             }
             // Only the leader could answer it, and no replica could repeat the reply.
-            _ if entry.observes_data && (transaction.writes() || entry.runs_on_leader()) => {
+            _ if entry.observes_leader() && (transaction.writes() || entry.runs_on_leader()) => {
                 Part::Error(node_error::NOT_IN_EXEC)
             }
-            _ if entry.observes_data => Part::Leader,
+            _ if entry.observes_leader() => Part::Leader,
             _ => Part::Gateway,
         }
     }

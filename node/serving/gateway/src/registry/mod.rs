@@ -142,6 +142,12 @@ impl CommandEntry {
             && self.multi_role != MultiRole::Watch
             && matches!(self.scope, Scope::Keys | Scope::AllShards(_))
     }
+
+    /// Whether it reports on the leader's data in a standalone client's transaction. A command for
+    /// all nodes asks each of them instead.
+    pub(crate) fn observes_leader(&self) -> bool {
+        self.observes_data && !matches!(self.scope, Scope::AllNodes(_))
+    }
 }
 
 impl Deref for CommandEntry {
