@@ -129,7 +129,11 @@ impl Node {
     /// Describes the crash, if any, of a process that has ended. A panic goes to stderr whatever the
     /// `logfile`, and counts even if the process was killed before it could abort.
     fn find_crash(&self, signal: Option<i32>, output: &str) -> Option<String> {
-        let is_panic = |line: &str| line.starts_with("thread '") && line.contains(" panicked at ");
+        // The event log's thread only logs its panics. Those of sled are expected on damaged files.
+        let is_panic = |line: &str| {
+            (line.starts_with("thread '") && line.contains(" panicked at "))
+                || line.contains("panicked at node/")
+        };
         let has_crashed =
             output.lines().any(is_panic) || !matches!(signal, None | Some(SIGKILL | SIGTERM));
         let is_allowed = self.allowed_crash.is_some_and(|message| output.contains(message));

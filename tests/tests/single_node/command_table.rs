@@ -64,11 +64,7 @@ fn reference_tables_match_redis() {
     let names: Vec<&str> =
         NAMES.lines().filter(|line| !line.starts_with('#')).map(command_name).collect();
     assert_eq!(lines.iter().map(|line| command_name(line)).collect::<Vec<_>>(), names);
-    let table: BTreeSet<&str> = TABLE.lines().collect();
-    let table_names: BTreeSet<&str> = table.iter().map(|line| command_name(line)).collect();
-    let expected =
-        lines.iter().map(String::as_str).filter(|line| table_names.contains(command_name(line)));
-    assert_eq!(table, expected.collect());
+    assert_eq!(TABLE.lines().collect::<Vec<_>>(), lines.iter().collect::<Vec<_>>());
 }
 
 /// Looks up `key` in a flat array of keys and values.

@@ -65,7 +65,7 @@ fn writes_execute_once_and_in_order_under_random_faults() {
     });
 }
 
-/// What a client has been told about a unit.
+/// The outcome of a unit that its client has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     /// With the number of the client's last write on the shard, if it has the reply.

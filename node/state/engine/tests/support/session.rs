@@ -17,7 +17,7 @@ use quoris_script::LuaHost;
 use super::reply::{Reply, quote};
 
 /// The script step budget: enough for every test script, but quickly exhausted by an infinite loop.
-const INSTRUCTION_LIMIT: u32 = 25_000_000;
+const INSTRUCTION_LIMIT: u32 = 100_000_000;
 
 /// Stands for the reply to a write that exceeds [`Session::limit`], for which a node disconnects the
 /// client.

@@ -20,9 +20,9 @@
 //!             groups of the plan.
 //! ```
 //!
-//! The remaining step is to bootstrap the groups, which [`super::bootstrap`] retries until it
-//! succeeds. A node that joins a running cluster receives a plan of that cluster with itself as the
-//! *invitee*. It bootstraps a group only if it is the first member of a new shard.
+//! The remaining step is to bootstrap the groups, which [`crate::operations::bootstrap`] retries
+//! until it succeeds. A node that joins a running cluster receives a plan of that cluster with itself
+//! as the *invitee*. It bootstraps a group only if it is the first member of a new shard.
 //!
 //! A node that was removed from its cluster can be reset:
 //!

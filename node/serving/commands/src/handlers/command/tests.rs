@@ -37,8 +37,8 @@ fn command_info_matches_redis() {
     let mut differences = Vec::new();
     for expected in TABLE.lines() {
         let name = expected.split(' ').next().unwrap_or_default();
-        let command = lookup(&registry, name.as_bytes())
-            .unwrap_or_else(|| panic!("{name} is not in the command table"));
+        // `coverage.rs` checks which commands are missing.
+        let Some(command) = lookup(&registry, name.as_bytes()) else { continue };
         let mut out = Vec::new();
         info::write_info(command, &mut Writer::new(&mut out, Protocol::Resp2));
         let reply =
