@@ -4,11 +4,15 @@ mod lost_nodes;
 mod message_order;
 mod round_trips;
 mod subscribers;
+mod timeouts;
 mod transactions;
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::SlotState;
+use quoris_resp::Reply;
 use quoris_shard::testing;
 use quoris_topology::{Migration, Slot};
 
@@ -22,7 +26,7 @@ use crate::system_clock::SystemClock;
 fn start_cluster(spec: ClusterSpec) -> Harness {
     let sim = turmoil::Builder::new()
         .rng_seed(1)
-        .simulation_duration(Duration::from_mins(1))
+        .simulation_duration(Duration::from_mins(2))
         .max_message_latency(Duration::from_millis(1))
         .tcp_capacity(4096)
         .build();
@@ -55,6 +59,26 @@ fn run_until(harness: &mut Harness, clock: &SystemClock, condition: impl Fn(&Har
 fn run_for(harness: &mut Harness, clock: &SystemClock, duration: Duration) {
     let end = harness.sim.elapsed() + duration;
     run_until(harness, clock, |it| it.sim.elapsed() >= end);
+}
+
+/// Sends a command to `node`, with retries, and runs the simulation until it has succeeded.
+#[track_caller]
+fn call(harness: &mut Harness, clock: &SystemClock, node: usize, args: &[&str]) -> Reply {
+    let args: Vec<String> = args.iter().map(ToString::to_string).collect();
+    let reply = Rc::new(Cell::new(None));
+    let result = Rc::clone(&reply);
+    harness.spawn_admin_task(async move |admin| {
+        result.set(admin.send_to(node, &args.iter().map(String::as_str).collect::<Vec<_>>()).await);
+    });
+    run_until(harness, clock, Harness::admin_tasks_done);
+    reply.take().expect("the command succeeds")
+}
+
+/// Waits for the bootstrap of one shard of three nodes, and returns them, the leader first.
+fn leader_and_followers(harness: &mut Harness, clock: &SystemClock) -> [usize; 3] {
+    run_until(harness, clock, |it| it.admin_tasks_done() && it.nodes.leaders().len() == 1);
+    run_for(harness, clock, Duration::from_secs(1));
+    [0, 1, 2].map(|offset| (harness.nodes.leaders()[0] + offset) % 3)
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use quoris_resp::Reply;
 
@@ -193,6 +194,34 @@ impl Cluster {
             (0..self.nodes.len()).find(has_port).expect("the port belongs to one of the nodes")
         };
         ports.into_iter().map(index_of).collect()
+    }
+
+    /// Runs `CLUSTER VERIFY` on a cluster of one shard until `count` replicas take part and are
+    /// equal.
+    pub fn assert_replicas_equal(&self, count: usize) {
+        wait::until("all replicas are equal", || {
+            let leader = self.nodes[*self.leaders().first()?].address();
+            let field = |name: &str| {
+                let info = text(&query(leader, "CLUSTER INFO").ok()?);
+                let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+                line.map(|value| value.trim().to_owned())
+            };
+            let before = field("cluster_verified_index");
+            query(leader, "CLUSTER VERIFY").ok().filter(|reply| text(reply) == "OK")?;
+            // A replica that is writing a snapshot skips the round.
+            let deadline = Instant::now() + Duration::from_secs(40);
+            while field("cluster_replicas_matching")? != count.to_string()
+                || field("cluster_verified_index") == before
+            {
+                assert_eq!(field("cluster_replicas_diverged")?, "");
+                assert_eq!(field("cluster_replicas_undecided")?, "");
+                if Instant::now() > deadline {
+                    return None;
+                }
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            Some(())
+        });
     }
 
     /// The followers of the shard of `key`.

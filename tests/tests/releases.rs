@@ -133,6 +133,7 @@ fn data_directory_of_version_1_is_refused() {
     let meta = node.data_dir().join("meta/meta.log");
     fs::write(&meta, [fs::read(&meta).unwrap(), b"torn".to_vec()].concat()).unwrap();
     assert_start_is_refused(&mut node, advice);
+    assert_repair_is_refused(&node.data_dir(), advice);
 }
 
 #[test]

@@ -106,19 +106,6 @@ fn a_leader_with_a_longer_timeout_than_its_followers_serves_no_stale_read() {
 }
 
 #[test]
-fn a_leader_sends_heartbeats_as_often_as_its_followers_need_them() {
-    let cluster = cluster_with_mixed_timeouts();
-    // An overloaded machine can cause an election, but not every time.
-    let keeps_leading = (0..4).any(|_| {
-        let leader = promote(&cluster, 0);
-        let term = info::<u64>(leader, "quoris_term");
-        sleep(Duration::from_secs(3));
-        info(cluster.nodes[1].address(), "quoris_term") == term
-    });
-    assert!(keeps_leading, "followers time out between two heartbeats");
-}
-
-#[test]
 fn followers_honor_lease_after_restart_with_shorter_timeout() {
     let mut cluster = Cluster::start(1, 3, &[TIMEOUT_FLAG, "4000"]);
     let leader = promote(&cluster, 0);

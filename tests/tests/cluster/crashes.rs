@@ -82,21 +82,6 @@ fn crash_during_a_script_affects_only_the_leader_and_does_not_recur() {
     wait_for_catch_up(cluster, crashed, "key");
 }
 
-#[test]
-fn shard_without_quorum_acknowledges_nothing() {
-    let cluster = &mut start_cluster();
-    let key = "minority";
-    let leader = cluster.leader_of(key);
-    for follower in cluster.followers_of(key) {
-        cluster.nodes[follower].kill();
-    }
-    let reply = query(cluster.nodes[leader].address(), &format!("SET {key} lost"));
-    let acknowledged = matches!(&reply, Ok(reply) if text(reply) == "OK");
-    assert!(!acknowledged, "{reply:?}");
-    let reply = query(cluster.nodes[leader].address(), &format!("GET {key}"));
-    assert!(!matches!(&reply, Ok(reply) if reply.as_error().is_none()), "{reply:?}");
-}
-
 /// Kills one, two or all nodes at random moments while snapshots are constantly written, sent and
 /// loaded. `CRASH_ROUNDS=300` sets the number of rounds, and `CRASH_APPENDFSYNC=no` disables fsync.
 /// `FROM` sets the seed.
@@ -116,7 +101,7 @@ fn writes_survive_random_crashes() {
         let written = writer.finish();
         written.assert_present(cluster);
         acknowledged += written.count();
-        assert_replicas_equal(cluster);
+        cluster.assert_replicas_equal(3);
         println!("{last} rounds, {acknowledged} writes, {:.0?}", started.elapsed());
     }
 }
@@ -145,29 +130,3 @@ fn grow_log(cluster: &Cluster, count: usize) {
     }
 }
 
-/// Runs `CLUSTER VERIFY` until all three replicas take part and are equal.
-fn assert_replicas_equal(cluster: &Cluster) {
-    wait::until("all replicas are equal", || {
-        let leader = cluster.nodes[*cluster.leaders().first()?].address();
-        let field = |name: &str| {
-            let info = text(&query(leader, "CLUSTER INFO").ok()?);
-            let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-            line.map(|value| value.trim().to_owned())
-        };
-        let before = field("cluster_verified_index");
-        query(leader, "CLUSTER VERIFY").ok().filter(|reply| text(reply) == "OK")?;
-        // A replica that is writing a snapshot skips the round.
-        let deadline = Instant::now() + Duration::from_secs(40);
-        while field("cluster_replicas_matching")? != "3"
-            || field("cluster_verified_index") == before
-        {
-            assert_eq!(field("cluster_replicas_diverged")?, "");
-            assert_eq!(field("cluster_replicas_undecided")?, "");
-            if Instant::now() > deadline {
-                return None;
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Some(())
-    });
-}

@@ -12,19 +12,6 @@ use super::writer::Writer;
 
 const ARGUMENTS: &[&str] = &super::NODE_TIMEOUT;
 
-/// Runs `CLUSTER VERIFY` and waits until `replicas` nodes are reported equal.
-fn assert_replicas_equal(cluster: &Cluster, replicas: usize) {
-    let leader = cluster.nodes[cluster.leaders()[0]].address();
-    wait::until("verification has started", || {
-        (text(&query(leader, "CLUSTER VERIFY").ok()?) == "OK").then_some(())
-    });
-    wait::until("all replicas are equal", || {
-        let info = text(&query(leader, "CLUSTER INFO").ok()?);
-        assert!(info.contains("cluster_replicas_diverged:\r\n"), "{info}");
-        info.contains(&format!("cluster_replicas_matching:{replicas}\r\n")).then_some(())
-    });
-}
-
 #[test]
 fn concurrent_removals_leave_a_member_with_the_data() {
     let cluster = Cluster::start(2, 3, ARGUMENTS);
@@ -70,7 +57,7 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
         cluster.join(Node::start(ARGUMENTS), "");
     }
     let writer = Writer::start_paced(&cluster, "members come and go");
-    assert_replicas_equal(&cluster, 3);
+    cluster.assert_replicas_equal(3);
 
     // Replace a permanently failed node with an empty one.
     let killed = cluster.leaders()[0];
@@ -80,7 +67,7 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
     drop(cluster.forget(killed).expect("the dead node can be removed"));
     cluster.wait_until_healthy();
     writer.wait_for_rounds(1);
-    assert_replicas_equal(&cluster, 3);
+    cluster.assert_replicas_equal(3);
 
     // A removal that would break the quorum is rejected.
     let stopped = (cluster.leaders()[0] + 1) % 3;
@@ -136,7 +123,7 @@ fn standalone_node_grows_into_shard_and_shrinks_again() {
     });
     assert_eq!(reply_of(&node, "GET old"), "");
     cluster.join(node, "");
-    assert_replicas_equal(&cluster, 2);
+    cluster.assert_replicas_equal(2);
 }
 
 #[test]
@@ -163,28 +150,6 @@ fn node_of_five_voter_shard_can_be_replaced() {
     cli(&["replace-node", "--yes", "--node", &from, &from, &to]).success();
     wait::until("the new node is one of five voters", || {
         query_text(new.address(), "INFO replication").contains("quoris_voters:5").then_some(())
-    });
-}
-
-/// The dead node loses its vote after three node timeouts. Thirty would exceed the time that `cli`
-/// waits for the command.
-#[test]
-fn dead_voter_is_replaced_promptly_with_a_long_node_timeout() {
-    let arguments = ["--cluster-node-timeout", "6000"];
-    let (mut cluster, new) = (Cluster::start(1, 3, &arguments), Node::start(&arguments));
-    let leader = cluster.leader_of("key");
-    let dead = (leader + 1) % 3;
-    cluster.nodes[dead].kill();
-    // For three node timeouts the leader still counts on the node, and would add a fourth voter.
-    std::thread::sleep(Duration::from_secs(19));
-    let [seed, from, to] =
-        [&cluster.nodes[leader], &cluster.nodes[dead], &new].map(|node| node.address().to_string());
-    cli(&["replace-node", "--yes", "--node", &seed, &from, &to]).success();
-    // The shard has a quorum without its third original member only if the new node votes.
-    cluster.nodes[(leader + 2) % 3].kill();
-    wait::until("a write commits", || {
-        let nodes = [cluster.nodes[leader].address(), new.address()];
-        nodes.into_iter().find(|node| query_text(*node, "SET key value") == "OK")
     });
 }
 

@@ -144,23 +144,6 @@ fn followers_catch_up_while_a_script_waits_for_them() {
 }
 
 #[test]
-fn survivor_that_returns_late_discards_its_data() {
-    let (mut cluster, [late, first, second]) = start_filled_shard(VALUE_BYTES);
-    cluster.nodes[late].signal("-STOP");
-    [first, second].into_iter().for_each(|index| cluster.nodes[index].kill());
-    [first, second].into_iter().for_each(|index| cluster.nodes[index].restart());
-    wait::until("a restarted node accepts a write", || {
-        let accepts =
-            |index: &usize| query_text(cluster.nodes[*index].address(), "SET a 1") == "OK";
-        [first, second].iter().any(accepts).then_some(())
-    });
-    let has_reported = |node: &Node| node.log().contains("the shard resumes empty");
-    wait::until("the loss is logged", || cluster.nodes.iter().any(has_reported).then_some(()));
-    cluster.nodes[late].signal("-CONT");
-    cluster.nodes.iter().for_each(|node| wait_until_voting(node, 1));
-}
-
-#[test]
 fn full_restart_keeps_the_slots_and_the_configured_policy() {
     let arguments = [&ARGUMENTS[..], &["--maxmemory-policy", "allkeys-lru"]].concat();
     let mut cluster = Cluster::start(2, 1, &arguments);

@@ -83,18 +83,3 @@ fn broken_stream_is_replayed_or_closes_the_subscribers_with_a_gap() {
     bulk.assert_closed();
 }
 
-#[test]
-fn subscriber_outlives_a_dead_peer_but_is_closed_when_cut_off_from_a_live_one() {
-    /// Longer than the grace period, which is three node timeouts.
-    const DOWNTIME: Duration = Duration::from_secs(7);
-    let mut shard = Shard::start(&[]);
-    let mut publisher = shard.connect_to(shard.leader);
-    let mut subscriber = subscribe(&shard, &mut publisher, "news");
-    shard.cluster.nodes[3 - shard.leader - shard.gateway].kill();
-    let killed_at = Instant::now();
-    wait::until("the grace period has passed", || (killed_at.elapsed() > DOWNTIME).then_some(()));
-    publisher.call("PUBLISH news 1");
-    assert_eq!(subscriber.read(1), "[message news 1]");
-    shard.proxies[shard.gateway].set_blocked(true);
-    subscriber.assert_closed();
-}

@@ -15,6 +15,9 @@ pub use disk::{Compaction, Meta};
 use crate::disk::Disk;
 use crate::identity::{DataDir, META_DIR};
 
+/// The key of the newest topology that the node has seen.
+pub const TOPOLOGY_KEY: &[u8] = b"cluster/topology";
+
 /// Why metadata could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum MetaError {

@@ -8,53 +8,6 @@ use std::time::Duration;
 use crate::cluster::{TestCluster, bootstrap_plan, wait_until};
 
 #[test]
-fn bootstrapped_cluster_serves_through_any_node() {
-    let cluster = TestCluster::bootstrapped(6, 2);
-    // `a` and `b` belong to different shards.
-    for index in 0..6 {
-        let value = format!("by {index}");
-        for key in ["a", "b"] {
-            assert_eq!(cluster.query_with_retries(index, &["SET", key, &value]), "OK");
-            assert_eq!(cluster.query_with_retries(5 - index, &["GET", key]), value);
-        }
-    }
-    let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot";
-    for machine in &cluster.machines {
-        assert_eq!(machine.query(&["MGET", "a", "b"]), cross_slot);
-    }
-}
-
-#[test]
-fn failover_loses_no_acknowledged_write() {
-    let mut cluster = TestCluster::bootstrapped(3, 2);
-    let write_range = |cluster: &TestCluster, from: u32, to: u32, via: usize| {
-        for n in from..to {
-            assert_eq!(
-                cluster.query_with_retries(via, &["SET", &format!("k{n}"), &n.to_string()]),
-                "OK"
-            );
-        }
-    };
-    write_range(&cluster, 0, 20, 0);
-    let crashed_leader = cluster.wait_for_leader(0);
-    cluster.machines[crashed_leader].crash();
-    let other = (crashed_leader + 1) % 3;
-    write_range(&cluster, 20, 40, other);
-    for n in 0..40 {
-        assert_eq!(cluster.query_with_retries(other, &["GET", &format!("k{n}")]), n.to_string());
-    }
-    // The old leader rejoins and catches up.
-    cluster.machines[crashed_leader].power_on();
-    cluster.wait_until_healthy(&[0, 1, 2]);
-    let mut reader = cluster.machines[crashed_leader].connect();
-    assert_eq!(reader.query(&["READONLY"]), "OK");
-    wait_until("the node has caught up", || (reader.query(&["GET", "k39"]) == "39").then_some(()));
-    // Without READONLY, a follower redirects.
-    let reply = cluster.machines[crashed_leader].query(&["GET", "k39"]);
-    assert!(reply.starts_with("-MOVED ") || cluster.leader(0) == Some(crashed_leader), "{reply}");
-}
-
-#[test]
 fn large_value_replicates_and_survives_failover() {
     let mut cluster = TestCluster::bootstrapped(3, 2);
     // About 30 replication chunks.
@@ -114,20 +67,6 @@ fn leader_without_quorum_reports_unknown_outcome() {
     }
     assert_eq!(cluster.query_with_retries(leader, &["SET", "a", "2"]), "OK");
     assert_eq!(cluster.query_with_retries(leader, &["GET", "a"]), "2");
-}
-
-#[test]
-fn cluster_survives_total_power_loss() {
-    let mut cluster = TestCluster::bootstrapped(3, 2);
-    assert_eq!(cluster.query_with_retries(0, &["SET", "a", "1"]), "OK");
-    for machine in &mut cluster.machines {
-        machine.crash();
-    }
-    for machine in &mut cluster.machines {
-        machine.power_on();
-    }
-    cluster.wait_until_healthy(&[0, 1, 2]);
-    assert_eq!(cluster.query_with_retries(1, &["GET", "a"]), "1");
 }
 
 #[test]

@@ -44,7 +44,7 @@ use std::sync::Arc;
 use quoris_bus::Secret;
 use quoris_env::Entropy;
 use quoris_storage::{
-    DataDir, Disk, IdentityError, Meta, MetaError, peek_meta, read_file, replace_private_file,
+    DataDir, Disk, IdentityError, Meta, MetaError, TOPOLOGY_KEY, peek_meta, read_file, replace_private_file,
 };
 use quoris_topology::{
     Address, ClusterId, NodeId, Plan, PlanError, PlannedShard, ShardId, Topology,
@@ -59,8 +59,6 @@ pub use self::keyring::{RotationError, RotationStep};
 
 const FILE_NAME: &str = "bootstrap.json";
 const FORMAT_VERSION: u32 = 1;
-/// Metadata key of the newest topology that this node has seen.
-const TOPOLOGY_KEY: &[u8] = b"cluster/topology";
 /// Metadata key of the configured address at the time the topology was last up to date.
 const LOCAL_ADDRESS_KEY: &[u8] = b"node/local-address";
 /// Metadata prefixes of the Raft groups and of the state derived from them.
