@@ -34,7 +34,8 @@ fn dead_voter_is_replaced_promptly_with_a_long_node_timeout() {
     harness.nodes.kill(&mut harness.sim, dead);
     run_for(harness, clock, Duration::from_secs(19));
 
-    let (id, ip) = (call(harness, clock, new, &["CLUSTER", "MYID"]), &harness.nodes.machines()[new].ip);
+    let (id, ip) =
+        (call(harness, clock, new, &["CLUSTER", "MYID"]), &harness.nodes.machines()[new].ip);
     let (port, bus_port) = (PORT.to_string(), BUS_PORT.to_string());
     let invite = ["CLUSTER", "INVITE", id.as_str().unwrap(), ip, &port, &bus_port];
     let plan = call(harness, clock, leader, &invite);
@@ -55,7 +56,7 @@ fn leader_sends_heartbeats_as_often_as_its_followers_need_them() {
         call(harness, clock, 0, &["CLUSTER", "FAILOVER"]);
     }
     run_until(harness, clock, |it| it.nodes.leaders() == [0]);
-    let term = |it: &Harness| it.nodes.members().map(|(_, node)| node.shard.status().term).max();
+    let term = |it: &Harness| it.nodes.members().map(|(_, node)| node.shard.group().term()).max();
     let before = term(harness);
     run_for(harness, clock, Duration::from_secs(10));
     assert_eq!(term(harness), before);
@@ -78,7 +79,7 @@ fn node_without_its_log_elects_no_leader_that_lacks_a_write() {
     }
     let end = harness.sim.elapsed() + Duration::from_secs(20);
     run_until(harness, clock, |it| it.sim.elapsed() > end || !it.nodes.leaders().is_empty());
-    assert_eq!(harness.nodes.leaders(), []);
+    assert!(harness.nodes.leaders().is_empty());
 
     harness.nodes.restart(&mut harness.sim, leader);
     run_until(harness, clock, |it| it.nodes.leaders() == [leader]);

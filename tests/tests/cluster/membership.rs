@@ -1,7 +1,5 @@
 //! Membership changes under write load: adding, replacing and removing nodes.
 
-use std::time::Duration;
-
 use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quoris_tests::node::Node;
-use quoris_tests::wait;
 use tokio::time::Instant;
 
 use super::{Client, Shard};
@@ -82,4 +81,3 @@ fn broken_stream_is_replayed_or_closes_the_subscribers_with_a_gap() {
     assert_eq!(late.read(1), "[message late 2]");
     bulk.assert_closed();
 }
-
