@@ -133,6 +133,15 @@ impl Plan {
             plan.add_fence(fence, topology, name);
         }
         let unskippable = plan.add_skips(survivors);
+        let keeps_writes =
+            plan.forced_shards.is_empty() && plan.lost_slots.is_empty() && plan.skips.is_empty();
+        if topology.shards().len() > 1 && !keeps_writes {
+            plan.risks.push(
+                "parts of transactions across shards: the other parts remain, so \
+                 a value that was being moved or renamed can be missing or duplicated"
+                    .to_owned(),
+            );
+        }
         match unskippable {
             Some(reason) if plan.steps.is_empty() => Err(Error::Refused(reason)),
             None if plan.steps.is_empty() => Err(Error::NothingToRecover),
@@ -211,14 +220,6 @@ impl Plan {
     }
 
     fn add_fence(&mut self, fence: Fence, topology: &Topology, name: impl Fn(&Node) -> String) {
-        let loses_writes = !(self.forced_shards.is_empty() && self.lost_slots.is_empty());
-        if topology.shards().len() > 1 && loses_writes {
-            self.risks.push(
-                "parts of transactions across shards: the other parts remain, so \
-                 a value that was being moved or renamed can be missing or duplicated"
-                    .to_owned(),
-            );
-        }
         let lost: Vec<String> =
             fence.lost.iter().filter_map(|id| topology.node(*id)).map(name).collect();
         if !lost.is_empty() {

@@ -6,7 +6,7 @@
 //! the batch also gets a *budget*: an internal command that gives every replica the same limit on
 //! the bytes that writes are charged.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quoris_engine::growth::{BUDGET_MIN, Estimate, MemoryGrowth};
 use quoris_engine::spec::{Flags, Group, Traits};
@@ -44,27 +44,14 @@ pub(super) enum BudgetScope {
     Parts,
 }
 
-/// The estimate for the writes of a transaction. Each of theirs is relative to the applied state, so
-/// those for one key overlap.
-#[derive(Default)]
-pub(super) struct EstimateSum {
-    pub(super) total: Estimate,
-    min_by_key: BTreeMap<(u16, Vec<u8>), u64>,
-}
+/// Visits the writes of a transaction or of a part, each with its database.
+pub(super) type Writes<'a> = &'a dyn Fn(&mut dyn FnMut(u16, &Command, &Args<'_>));
 
-impl EstimateSum {
-    #[inline]
-    pub(super) fn add(&mut self, estimate: Estimate, db: u16, command: &Command, args: &Args<'_>) {
-        self.total.transient = self.total.transient.max(estimate.transient);
-        self.total.max = self.total.max.saturating_add(estimate.max);
-        if estimate.min > 0
-            && let Some(index) = command.find_key(args, |_, access| access.writes())
-        {
-            let largest = self.min_by_key.entry((db, args.get(index).to_vec())).or_default();
-            self.total.min += estimate.min.saturating_sub(*largest);
-            *largest = estimate.min.max(*largest);
-        }
-    }
+/// The estimate for several writes that are admitted together, without their arguments.
+pub(super) struct WritesEstimate {
+    pub(super) total: Estimate,
+    /// The share of [`Estimate::max`] that is for converting compact collections.
+    pub(super) conversion_bytes: u64,
 }
 
 impl<F: Frontend> Service<F> {
@@ -170,61 +157,75 @@ impl<F: Frontend> Service<F> {
     }
 
     fn estimate(&self, transaction: &Transaction) -> Estimate {
-        let engine = self.engine.metadata();
-        let mut sum = EstimateSum::default();
-        for (_, request) in transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write) {
-            let (db, command) = (request.db, self.command(request.command_index).command);
-            sum.add(engine.estimate_growth(db, command, &request.args), db, command, &request.args);
-        }
-        let mut total = sum.total;
-        // The budget of a transaction is half of the free memory.
-        total.transient = total.transient.max(self.copied_bytes(transaction).saturating_mul(2));
-        if transaction.is_denyoom && transaction.len() > BATCH_COMMANDS_MAX {
-            // Each command may convert a compact collection, which multiplies its size.
-            let converted_bytes = 4 * self.accountant.data_bytes();
-            let typical = converted_bytes.min(transaction.len() as u64 * CONVERSION_BYTES);
-            let keys = transaction.requests().filter_map(
-                |(_, Request { args, db, command_index, .. })| {
-                    let command = self.command(command_index).command;
-                    Some((db, args.get(command.find_key(&args, |_, access| access.may_add())?)))
-                },
-            );
-            let keys: BTreeSet<_> = keys.collect();
-            let measured = keys.iter().map(|(db, key)| engine.conversion_bytes(*db, key)).sum();
-            total.transient += typical.max(measured);
-        }
+        let writes = || transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write);
+        let WritesEstimate { mut total, .. } = self.estimate_writes(&|visit| {
+            for (_, Request { args, db, command_index, .. }) in writes() {
+                visit(db, self.command(command_index).command, &args);
+            }
+        });
         if transaction.is_denyoom {
             include_request(&mut total, transaction.bytes());
         }
         total
     }
 
-    /// Estimates the bytes that a transaction copies, including from values that it writes itself.
-    fn copied_bytes(&self, transaction: &Transaction) -> u64 {
-        let writes = || transaction.requests().filter(|(kind, _)| *kind == ItemKind::Write);
-        let copies = |command_index| {
-            let spec = &self.command(command_index).command.spec;
-            matches!(spec.growth, MemoryGrowth::CopiesSource)
-                || spec.traits.has(Traits::STORES_UNION)
-        };
-        if !writes().any(|(_, request)| copies(request.command_index)) {
-            return 0;
+    pub(super) fn estimate_writes(&self, writes: Writes<'_>) -> WritesEstimate {
+        let engine = self.engine.metadata();
+        let (mut total, mut adding_count, mut has_copies) = (Estimate::default(), 0, false);
+        // Each estimate is relative to the applied state, so those for one key overlap.
+        let (mut min_by_key, mut conversions) = (BTreeMap::<_, u64>::new(), BTreeMap::new());
+        writes(&mut |db, command, args| {
+            let estimate = engine.estimate_growth(db, command, args);
+            total.transient = total.transient.max(estimate.transient);
+            total.max = total.max.saturating_add(estimate.max);
+            if estimate.min > 0
+                && let Some(index) = command.find_key(args, |_, access| access.writes())
+            {
+                let largest = min_by_key.entry((db, args.get(index).to_vec())).or_default();
+                total.min += estimate.min.saturating_sub(*largest);
+                *largest = estimate.min.max(*largest);
+            }
+            has_copies |= copies_sources(command);
+            if command.spec.flags.has(Flags::DENYOOM)
+                && let Some(index) = command.find_key(args, |_, access| access.may_add())
+            {
+                adding_count += 1;
+                if let bytes @ 1.. = engine.conversion_bytes(db, args.get(index)) {
+                    conversions.insert((db, args.get(index).to_vec()), bytes);
+                }
+            }
+        });
+        let mut conversion_bytes = conversions.values().sum();
+        if adding_count > BATCH_COMMANDS_MAX {
+            // The writes in flight, and earlier ones among these, can fill further collections.
+            let typical = adding_count as u64 * CONVERSION_BYTES;
+            conversion_bytes = typical.min(4 * self.accountant.data_bytes()).max(conversion_bytes);
         }
+        if has_copies {
+            // The budget of a transaction is half of the free memory.
+            total.transient = total.transient.max(self.copied_bytes(writes).saturating_mul(2));
+        }
+        // Whether a collection is converted shows only when the write runs, so `min` leaves it out.
+        total.transient = total.transient.saturating_add(conversion_bytes);
+        total.max = total.max.saturating_add(conversion_bytes);
+        WritesEstimate { total, conversion_bytes }
+    }
+
+    /// Estimates the bytes that writes copy, including from values that they write themselves.
+    fn copied_bytes(&self, writes: Writes<'_>) -> u64 {
         let engine = self.engine.metadata();
         // The expected size of each key that has been written.
         let (mut sizes, mut total) = (BTreeMap::<_, u64>::new(), 0);
-        for (_, Request { args, db, command_index, .. }) in writes() {
-            let command = self.command(command_index).command;
-            let Some(target) = command.find_key(&args, |_, access| access.writes()) else {
-                continue;
-            };
+        writes(&mut |db, command, args| {
+            let Some(target) = command.find_key(args, |_, access| access.writes()) else { return };
             let key_bytes = |index| {
                 let key = args.get(index);
-                sizes.get(&(db, key)).copied().unwrap_or_else(|| engine.key_bytes(db, key) as u64)
+                let written = sizes.get(&(db, key.to_vec())).copied();
+                written.unwrap_or_else(|| engine.key_bytes(db, key) as u64)
             };
             let mut bytes = 0;
-            if copies(command_index) {
-                command.find_key(&args, |index, access| {
+            if copies_sources(command) {
+                command.find_key(args, |index, access| {
                     if !access.writes() {
                         bytes = bytes.max(key_bytes(index));
                     }
@@ -233,13 +234,11 @@ impl<F: Frontend> Service<F> {
                 total += bytes;
             } else {
                 let request_bytes = args.from(1).map(|arg| arg.len() as u64).sum::<u64>();
-                bytes = engine
-                    .estimate_growth(db, command, &args)
-                    .min
-                    .max(key_bytes(target) + request_bytes);
+                let estimate = engine.estimate_growth(db, command, args);
+                bytes = estimate.min.max(key_bytes(target) + request_bytes);
             }
-            sizes.insert((db, args.get(target)), bytes);
-        }
+            sizes.insert((db, args.get(target).to_vec()), bytes);
+        });
         total
     }
 
@@ -313,6 +312,11 @@ impl<F: Frontend> Service<F> {
             [BUDGET_COMMAND, total.as_bytes(), script_limit.as_bytes(), process_total.as_bytes()];
         encode_command(out, args.into_iter());
     }
+}
+
+/// Whether the command stores a value that is at least as large as its largest source.
+fn copies_sources(Command { spec, .. }: &Command) -> bool {
+    matches!(spec.growth, MemoryGrowth::CopiesSource) || spec.traits.has(Traits::STORES_UNION)
 }
 
 /// Adds the size of a large request. A short one is left to the check for a full shard.

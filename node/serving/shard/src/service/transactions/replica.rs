@@ -18,7 +18,7 @@ use quoris_transactions::participant::{
 };
 use tokio::time::Instant;
 
-use crate::service::admission::{EXPANSION_MAX, EstimateSum};
+use crate::service::admission::{EXPANSION_MAX, WritesEstimate};
 use crate::service::{Batch, Service};
 
 /// A compressed `DUMP` payload is assumed to become at most this many times larger.
@@ -121,6 +121,12 @@ impl<F: Frontend> Replica for Service<F> {
                 _ => return Err(rejection(&OUT_OF_MEMORY)),
             }
         }
+        let peak_bytes = total.min.saturating_add(total.transient);
+        if total.transient > large_bytes
+            && in_flight_bytes > self.accountant.headroom().saturating_sub(peak_bytes)
+        {
+            return if is_overdue { Err(rejection(&OUT_OF_MEMORY)) } else { Ok(None) };
+        }
         let admission = if is_denyoom && self.eviction.is_out_of_memory() {
             if self.eviction.is_freeing_memory() { Admission::Wait } else { Admission::Reject }
         } else {
@@ -172,19 +178,26 @@ struct PartEstimate {
 impl<F: Frontend> Service<F> {
     fn estimate_part(&self, commands: &[u8]) -> PartEstimate {
         let engine = self.engine.metadata();
-        let (mut sum, mut part) = (EstimateSum::default(), PartEstimate::default());
+        let mut part = PartEstimate::default();
         CommandList::for_each(commands, |PartCommand { db, args, .. }| {
             let Some(command) = engine.resolve(&args) else { return };
-            sum.add(engine.estimate_growth(db, command, &args), db, command, &args);
             part.reply_bytes += engine.estimate_reply_bytes(db, command, &args);
             part.is_denyoom |= command.spec.flags.has(Flags::DENYOOM);
             part.derives_values |= derives_value(command);
             part.may_retain_memory |= matches!(command.spec.growth, MemoryGrowth::Unknown)
                 && !matches!(command.spec.group, Group::List | Group::SortedSet);
         });
-        part.total = sum.total;
+        let WritesEstimate { total, conversion_bytes } = self.estimate_writes(&|visit| {
+            CommandList::for_each(commands, |PartCommand { db, args, .. }| {
+                if let Some(command) = engine.resolve(&args).filter(|it| it.is_write()) {
+                    visit(db, command, &args);
+                }
+            });
+        });
+        part.total = total;
         if part.derives_values {
-            part.total.max = part.total.min.saturating_add(self.derived_bytes_max(commands));
+            let derived_bytes = self.derived_bytes_max(commands);
+            part.total.max = (total.min + conversion_bytes).saturating_add(derived_bytes);
         }
         part
     }
