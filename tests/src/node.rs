@@ -14,6 +14,9 @@ use crate::ports::free_port;
 use crate::subprocess::{ProcessOutput, kill, run_command};
 use crate::{binaries, wait};
 
+/// The report of the allocator if `QUORIS_CHECK_ALLOCATIONS` is set.
+pub const NOT_ADMITTED: &str = "bytes was not admitted";
+
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
 
@@ -134,8 +137,9 @@ impl Node {
             (line.starts_with("thread '") && line.contains(" panicked at "))
                 || line.contains("panicked at node/")
         };
-        let has_crashed =
-            output.lines().any(is_panic) || !matches!(signal, None | Some(SIGKILL | SIGTERM));
+        let has_crashed = output.lines().any(is_panic)
+            || output.contains(NOT_ADMITTED)
+            || !matches!(signal, None | Some(SIGKILL | SIGTERM));
         let is_allowed = self.allowed_crash.is_some_and(|message| output.contains(message));
         (has_crashed && !is_allowed).then(|| {
             format!("the node on port {} crashed (signal {signal:?}):\n{output}", self.port)

@@ -12,6 +12,8 @@
 
 #![expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait")]
 
+pub mod check;
+
 use std::alloc::{GlobalAlloc, Layout};
 use std::env;
 use std::os::unix::process::CommandExt as _;
@@ -89,11 +91,13 @@ fn adjusted_size(layout: Layout, size: usize) -> usize {
 // same adjustment.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        check::on_allocation(layout.size());
         // SAFETY: the caller's guarantees also hold for the adjusted layout.
         unsafe { Jemalloc.alloc(adjusted_layout(layout)) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        check::on_allocation(layout.size());
         // SAFETY: as in `alloc`.
         unsafe { Jemalloc.alloc_zeroed(adjusted_layout(layout)) }
     }
@@ -104,6 +108,7 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        check::on_allocation(size.saturating_sub(layout.size()));
         // SAFETY: the block was allocated with `adjusted_layout(layout)`.
         unsafe { Jemalloc.realloc(block, adjusted_layout(layout), adjusted_size(layout, size)) }
     }

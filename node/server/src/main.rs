@@ -22,6 +22,7 @@ static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 fn main() -> ExitCode {
     allocator::release_address_space_if_limited();
     allocator::limit_libc_arenas();
+    allocator::check::enable_if_requested();
     ignore_hangup();
     abort_on_panic();
     install_panic_isolation_hook();

@@ -221,6 +221,9 @@ pub struct Flow {
     /// The other side must start no further large message.
     #[prost(bool, tag = "3")]
     pub is_full: bool,
+    /// The size of the replies that the gateway could buffer for one client; 0 if unknown.
+    #[prost(uint64, tag = "4")]
+    pub room_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Open {
@@ -256,6 +259,9 @@ pub struct Feed {
     /// The gateway has received all messages up to here. Absent on its first stream.
     #[prost(message, optional, tag = "1")]
     pub position: ::core::option::Option<Position>,
+    /// It knows `Publication.is_omitted`. 0.1.0-rc.2 does not.
+    #[prost(bool, tag = "2")]
+    pub accepts_omissions: bool,
 }
 /// Orders the pub/sub messages in a shard's log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -570,6 +576,9 @@ pub struct Publication {
     /// Absent for a keyspace notification.
     #[prost(message, optional, tag = "4")]
     pub position: ::core::option::Option<Position>,
+    /// The payload is too large, and left out. The gateway closes the subscribers.
+    #[prost(bool, tag = "5")]
+    pub is_omitted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Executed {

@@ -45,7 +45,11 @@ pub struct Command {
     pub reply_bytes_max: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Monitor {}
+pub struct Monitor {
+    /// An output may end inside a line. 0.1.0-rc.2 does not accept that.
+    #[prost(bool, tag = "1")]
+    pub accepts_fragments: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Invalidations {
     #[prost(message, repeated, tag = "1")]

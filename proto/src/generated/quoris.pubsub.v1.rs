@@ -50,6 +50,21 @@ pub struct PublishBatch {
     /// this batch is the first to acknowledge.
     #[prost(message, repeated, tag = "8")]
     pub filtered: ::prost::alloc::vec::Vec<Gap>,
+    /// Belongs to the message after `publications`.
+    #[prost(message, optional, tag = "9")]
+    pub fragment: ::core::option::Option<Fragment>,
+}
+/// A part of a large channel or payload. The publication follows its fragments,
+/// and leaves that field empty.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fragment {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+    /// The length of the whole field.
+    #[prost(uint64, tag = "2")]
+    pub total_bytes: u64,
+    #[prost(bool, tag = "3")]
+    pub is_channel: bool,
 }
 /// The latest unsent message of a group of channels.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -74,6 +89,9 @@ pub struct Interest {
     /// The number of the last message that was delivered; 0 before the first batch.
     #[prost(uint64, tag = "4")]
     pub acked_message: u64,
+    /// 0.1.0-rc.2 does not.
+    #[prost(bool, tag = "5")]
+    pub accepts_fragments: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Change {

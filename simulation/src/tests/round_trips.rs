@@ -76,6 +76,13 @@ fn forwarded_requests() {
     );
 }
 
+/// 20 MB take five round trips with the 4 MiB that TCP allows by default.
+#[test]
+fn large_replies_to_a_distant_gateway() {
+    let fill = case(Endpoint::Follower, 1, &["SETRANGE large 100000 x"], 2.4);
+    check(1, &[fill, case(Endpoint::Follower, 1, &["GET large"; 200], 8.0)]);
+}
+
 #[test]
 fn requests_to_several_shards() {
     check(

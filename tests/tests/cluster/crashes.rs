@@ -129,4 +129,3 @@ fn grow_log(cluster: &Cluster, count: usize) {
         let _: RedisResult<()> = connection.set(format!("log:{number}"), &value);
     }
 }
-

@@ -28,3 +28,10 @@ fn abort_fails_the_test_unless_it_is_the_allowed_crash() {
     node.signal("-ABRT");
     wait::until("the node has exited", || node.has_exited().then_some(()));
 }
+
+#[test]
+#[should_panic(expected = "bytes was not admitted")]
+fn large_allocation_beyond_the_checked_limit_fails_the_test() {
+    let node = Node::start_with_launcher(&["env", "QUORIS_CHECK_ALLOCATIONS=150000000"], &[]);
+    let _ = query(node.address(), "SETRANGE key 150000000 x");
+}

@@ -623,7 +623,8 @@ int open64(const char *path, int flags, int mode) {
 
 pub const PHYSICAL_KILOBYTES: u64 = 200 << 10;
 
-/// A node that sees a machine with [`PHYSICAL_KILOBYTES`] of memory. Nothing enforces that limit.
+/// A node that sees a machine with [`PHYSICAL_KILOBYTES`] of memory. Nothing enforces that limit, but
+/// a large allocation beyond it fails the test.
 pub fn start_on_small_machine(arguments: &[&str]) -> Node {
     start_on_small_machine_with_preload(arguments, "")
 }
@@ -637,7 +638,9 @@ pub fn start_prepared_on_small_machine(mut node: Node, preload: &str) -> Node {
     let meminfo = set_physical_memory(&node, PHYSICAL_KILOBYTES);
     let variable = format!("MEMINFO={}", meminfo.display());
     let library = node.compile_preload(&[MEMINFO_PRELOAD, preload].concat());
-    node.set_launcher(&["env", &library, &variable]);
+    // sled allocates 30 MiB that it never touches.
+    let check = format!("QUORIS_CHECK_ALLOCATIONS={}", (PHYSICAL_KILOBYTES << 10) + 30 * MB);
+    node.set_launcher(&["env", &library, &variable, &check]);
     node.restart();
     wait_for_event_log(node.address());
     node

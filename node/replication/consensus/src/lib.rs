@@ -135,6 +135,7 @@ pub use leadership::watchdog::StallWatchdog;
 pub use log::size::CompactionLimits;
 pub use log::was_in_memory;
 pub use machine::{SnapshotProgress, StateMachine};
+pub use network::chunking::IncomingEntry;
 pub use options::{GroupOptions, LogKind};
 pub use quoris_storage::Stamp;
 pub use runtime::RngScope;

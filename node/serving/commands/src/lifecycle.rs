@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::background::{
-    archive, cron, defrag, fencing, file_edits, samples, saves, storage_faults,
+    archive, cron, defrag, fencing, file_edits, large_entries, samples, saves, storage_faults,
 };
 use crate::cluster_settings;
 use crate::configured_settings::ConfiguredSettings;
@@ -186,6 +186,7 @@ impl Server {
         tasks.spawn_local(cluster_settings::follow(Rc::clone(self)));
         tasks.spawn_local(defrag::run(Rc::clone(self)));
         tasks.spawn_local(upstream::run(Rc::clone(&self.upstream)));
+        tasks.spawn_local(large_entries::make_room(Rc::clone(self)));
         tasks.spawn_local(samples::run(Rc::clone(self)));
         tasks.spawn_local(saves::run(Rc::clone(self)));
         tasks.spawn_local(archive::run(Rc::clone(self)));

@@ -1,7 +1,7 @@
 //! One direction of a stream: bounded frames, chunks and flow control.
 //!
 //! A small message is sent at once. A large one is *paced*: it travels in chunks, and the sender has
-//! at most one window of those in flight until the receiver returns credit. HTTP/2 and socket buffers
+//! at most one [`Window`] of those in flight until the receiver returns credit. HTTP/2 and socket buffers
 //! therefore never hold more than a window ahead of another client's small message. The messages of
 //! one client keep their order.
 //!
@@ -9,14 +9,15 @@
 //! others of about its size, and the partial messages at the receiver take less than three times the
 //! largest of them. A receiver that is *full* lets those complete, but no further one start.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use prost::Message as _;
 use quoris_proto::forwarding::{self as wire, Chunk, Flow, gateway_message, leader_message};
+use tokio::time::Instant;
 
+use crate::window::{CHUNKS_MAX, Window};
 use crate::{ClientId, StreamError};
 
 /// The limit on the commands of one request, and on the replies of one response.
@@ -24,10 +25,6 @@ pub const PAYLOAD_BYTES_MAX: usize = 1023 << 20;
 
 /// A frame takes no more messages once it has this many bytes.
 const FRAME_BYTES: usize = 256 << 10;
-
-/// With chunks of 64 KiB, a window takes 80 ms at 10 MB/s, and allows 780 MB/s at a round-trip time
-/// of 1 ms.
-const WINDOW_CHUNKS: usize = 12;
 
 /// Bytes charged per message in addition to its payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
@@ -119,10 +116,12 @@ pub(crate) struct Sender<M> {
     behind: BTreeMap<ClientId, VecDeque<Queued<M>>>,
     bytes: usize,
     push_bytes: usize,
-    /// The paced bytes for which the peer has yet to return credit.
-    in_flight_bytes: usize,
+    window: Window,
     is_peer_full: bool,
     is_full: bool,
+    /// The size of a message that the peer could buffer, and that this side could.
+    peer_room_bytes: usize,
+    room_bytes: usize,
     /// The credit to return, if the peer needs an update.
     owed_credit: Option<u64>,
     is_closed: bool,
@@ -131,20 +130,23 @@ pub(crate) struct Sender<M> {
 
 impl<M: Message> Sender<M> {
     pub(crate) fn new(link: Link) -> Self {
+        let chunk_bytes = match link {
+            Link::Local => usize::MAX,
+            Link::Remote { chunk_bytes } => chunk_bytes,
+        };
         Sender {
-            chunk_bytes: match link {
-                Link::Local => usize::MAX,
-                Link::Remote { chunk_bytes } => chunk_bytes,
-            },
+            chunk_bytes,
             ready: VecDeque::new(),
             transfers: BTreeMap::new(),
             next_class: 0,
             behind: BTreeMap::new(),
             bytes: 0,
             push_bytes: 0,
-            in_flight_bytes: 0,
+            window: Window::new(chunk_bytes),
             is_peer_full: false,
             is_full: false,
+            peer_room_bytes: 0,
+            room_bytes: 0,
             owed_credit: None,
             is_closed: false,
             consumer: None,
@@ -208,10 +210,21 @@ impl<M: Message> Sender<M> {
         self.push_bytes
     }
 
+    /// See [`Window::message_bytes`]. It is 0 until the peer has reported its room.
+    pub(crate) fn message_bytes(&self) -> usize {
+        self.window.message_bytes().min(self.peer_room_bytes)
+    }
+
+    /// Sets the size of a message that this side could buffer. It is reported with the next credit.
+    pub(crate) fn set_room(&mut self, bytes: usize) {
+        self.room_bytes = bytes;
+    }
+
     /// Handles the flow control fields of a frame of the other direction.
-    pub(crate) fn on_flow(&mut self, flow: Flow) {
-        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(flow.credit_bytes as usize);
-        self.is_peer_full = flow.is_full;
+    pub(crate) fn on_flow(&mut self, flow: Flow, now: Instant) {
+        let has_backlog = !flow.is_full && self.transfers.values().any(|it| !it.is_empty());
+        self.window.on_credit(flow.credit_bytes as usize, has_backlog, now);
+        (self.is_peer_full, self.peer_room_bytes) = (flow.is_full, flow.room_bytes as usize);
         if flow.paced_bytes > 0 {
             self.owed_credit = Some(flow.paced_bytes.saturating_add(self.owed_credit.unwrap_or(0)));
         }
@@ -260,15 +273,16 @@ impl<M: Message> Sender<M> {
             self.push_bytes -= if queued.is_push { queued.bytes } else { 0 };
         }
         let credit = self.owed_credit.take().or((paced_bytes > 0).then_some(0));
-        let flow = |credit_bytes| Flow { paced_bytes, credit_bytes, is_full: self.is_full };
+        let (is_full, room_bytes) = (self.is_full, self.room_bytes as u64);
+        let flow = |credit_bytes| Flow { paced_bytes, credit_bytes, is_full, room_bytes };
         Poll::Ready(Some((messages, credit.map(flow))))
     }
 
     /// Returns the class that may send the next chunk.
     fn next_transfer(&self) -> Option<u32> {
-        let has_credit = self.in_flight_bytes / WINDOW_CHUNKS < self.chunk_bytes;
         let may_send = |it: &Transfer<M>| {
-            self.is_closed || has_credit && (!self.is_peer_full || it.rest.len() < it.total_bytes)
+            self.is_closed
+                || self.window.is_open() && (!self.is_peer_full || it.rest.len() < it.total_bytes)
         };
         let mut classes = self.transfers.range(self.next_class..).chain(&self.transfers);
         classes.find(|(_, queue)| queue.front().is_some_and(may_send)).map(|(class, _)| *class)
@@ -281,9 +295,9 @@ impl<M: Message> Sender<M> {
         let (client, paced_bytes) = (queued.message.client(), data.len());
         let (total_bytes, is_encoded) = (*total_bytes as u64, queued.message.payload().is_none());
         let chunk = |data| M::from_chunk(client, Chunk { data, total_bytes, is_encoded });
-        self.in_flight_bytes += paced_bytes;
+        self.window.on_sent(paced_bytes);
         debug_assert!(
-            self.is_closed || self.in_flight_bytes / (WINDOW_CHUNKS + 1) < self.chunk_bytes,
+            self.is_closed || self.window.in_flight_bytes() / (CHUNKS_MAX + 1) < self.chunk_bytes,
             "only the last chunk can exceed the window"
         );
         debug_assert!(self.behind.contains_key(&client), "later messages wait for a transfer");
@@ -313,7 +327,7 @@ impl<M: Message> Sender<M> {
 #[cfg(test)]
 impl<M: Message> Sender<M> {
     pub(crate) fn is_drained(&self) -> bool {
-        (self.bytes, self.in_flight_bytes) == (0, 0)
+        (self.bytes, self.window.in_flight_bytes()) == (0, 0)
     }
 
     pub(crate) fn check_invariants(&self) {
@@ -326,21 +340,30 @@ impl<M: Message> Sender<M> {
     }
 }
 
+/// A message whose chunks are arriving.
+enum Partial {
+    Kept(Vec<u8>),
+    /// It does not fit. This many bytes of it have arrived.
+    Discarded(usize),
+}
+
 /// Joins the chunks that arrive on a stream.
 #[derive(Default)]
 pub struct Reassembly {
-    /// `None` for a payload that is being discarded.
-    buffers: BTreeMap<ClientId, Option<Vec<u8>>>,
+    partials: BTreeMap<ClientId, Partial>,
 }
 
 impl Reassembly {
     /// The memory of the partial messages.
     pub fn bytes(&self) -> usize {
-        self.buffers.values().flatten().map(Vec::capacity).sum()
+        let bytes =
+            |it: &Partial| if let Partial::Kept(buffer) = it { buffer.capacity() } else { 0 };
+        self.partials.values().map(bytes).sum()
     }
 
-    /// Returns the message that `message` completes. `allocate` provides the buffer for the commands
-    /// or replies of a client. If it cannot, it must close that client, whose message is discarded.
+    /// Returns the message that `message` completes. `allocate` provides the buffer for a large
+    /// message. If it cannot, the message is discarded, and `allocate` must fail its client, its
+    /// transaction or the stream.
     ///
     /// # Errors
     /// Fails if the chunks are invalid.
@@ -356,9 +379,9 @@ impl Reassembly {
             return encoded.map(M::decode).transpose().map_err(|_| StreamError::InvalidMessage);
         }
         if let Some(payload) = message.payload()
-            && let Some(buffer) = self.buffers.remove(&client)
+            && let Some(partial) = self.partials.remove(&client)
         {
-            let Some(mut buffer) = buffer else { return Ok(None) };
+            let Partial::Kept(mut buffer) = partial else { return Ok(None) };
             append(&mut buffer, payload)?;
             *payload = buffer.into();
         }
@@ -373,24 +396,22 @@ impl Reassembly {
         allocate: impl FnOnce(ClientId, usize) -> Option<Vec<u8>>,
     ) -> Result<Option<Bytes>, StreamError> {
         let total_bytes = chunk.total_bytes as usize;
-        if total_bytes > 2 * PAYLOAD_BYTES_MAX || self.buffers.len() > u32::BITS as usize {
+        if total_bytes > 2 * PAYLOAD_BYTES_MAX || self.partials.len() > u32::BITS as usize {
             return Err(StreamError::InvalidMessage);
         }
-        let buffer = match self.buffers.entry(client) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) if chunk.is_encoded => {
-                let mut buffer = Vec::new();
-                buffer.try_reserve_exact(total_bytes).map_err(|_| StreamError::InvalidMessage)?;
-                entry.insert(Some(buffer))
+        let start = || allocate(client, total_bytes).map_or(Partial::Discarded(0), Partial::Kept);
+        let received_bytes = match self.partials.entry(client).or_insert_with(start) {
+            Partial::Kept(buffer) => append(buffer, &chunk.data).map(|()| buffer.len())?,
+            Partial::Discarded(bytes) => {
+                *bytes += chunk.data.len();
+                *bytes
             }
-            Entry::Vacant(entry) => entry.insert(allocate(client, total_bytes)),
         };
-        let Some(buffer) = buffer else { return Ok(None) };
-        append(buffer, &chunk.data)?;
-        if !chunk.is_encoded || buffer.len() < total_bytes {
-            return Ok(None);
+        let is_complete = chunk.is_encoded && received_bytes >= total_bytes;
+        match is_complete.then(|| self.partials.remove(&client)).flatten() {
+            Some(Partial::Kept(buffer)) => Ok(Some(buffer.into())),
+            _ => Ok(None),
         }
-        Ok(self.buffers.remove(&client).flatten().map(Bytes::from))
     }
 }
 

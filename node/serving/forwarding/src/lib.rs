@@ -77,6 +77,7 @@ pub mod gateway;
 pub mod leader;
 #[cfg(test)]
 mod tests;
+mod window;
 
 pub use self::channel::{Link, PAYLOAD_BYTES_MAX, Reassembly};
 

@@ -391,6 +391,9 @@ impl Accountant {
         let voters = self.cluster.memory.voter_memory(memory.used_bytes);
         let bytes = memory.free_bytes().min(voters.free_bytes);
         self.is_limited_by_voter.set(memory.free_bytes() - bytes > memory.capacity_bytes / 8);
+        // A follower cannot refuse an entry, which it copies into a log record and into the keyspace.
+        let group = self.cluster.groups.shard_group().filter(|group| !group.is_leader());
+        let bytes = bytes.saturating_sub(group.map_or(0, |group| 2 * group.incoming_bytes()));
         let capacity = memory.capacity_bytes.min(voters.capacity_bytes);
         self.capacity_bytes.set(capacity);
         self.peak_capacity_bytes.update(|peak| peak.max(capacity));

@@ -111,11 +111,14 @@ impl<T: Transport> Dialer<T> {
         // See `Peers::probe_pubsub`.
         let interval = Some(keepalive.interval).filter(|_| class != TrafficClass::PubSub);
         let (close_signal, is_encrypted) = (stream.close_signal(), stream.is_encrypted());
+        // Forwarding paces itself, in bursts of almost a whole window. HTTP/2 renews a window only
+        // once half of it has been used.
+        let stream_window = STREAM_WINDOW * if class == TrafficClass::Forwarding { 2 } else { 1 };
         let http2 = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(interval)
             .keep_alive_timeout(keepalive.timeout)
-            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_stream_window_size(stream_window)
             .initial_connection_window_size(window)
             .handshake(TokioIo::new(stream));
         let (sender, connection) = http2.await.map_err(io::Error::other)?;

@@ -45,6 +45,7 @@ use crate::leadership::lease::Lease;
 use crate::log::LogStore;
 use crate::machine::adapter::Raft;
 use crate::machine::catch_up::CatchUp;
+use crate::network::chunking::IncomingEntry;
 use crate::network::followers::Followers;
 use crate::resume::Resumer;
 use crate::runtime::RngScope;
@@ -79,6 +80,7 @@ struct Inner {
     raft_state: watch::Receiver<RaftState>,
     leader_contact: LeaderContact,
     catch_up: CatchUp,
+    incoming_entry: watch::Receiver<Option<IncomingEntry>>,
     transfer: Arc<transfer::LeaderTransfer>,
     disk_health: DiskHealth,
     snapshot_tracker: SnapshotTracker,
@@ -479,6 +481,20 @@ impl GroupHandle {
     pub fn unapplied_bytes(&self) -> u64 {
         let applied = self.0.raft.metrics().borrow_watched().last_applied.map(|last| last.index);
         self.0.store.bytes_after(applied.map(LogIndex))
+    }
+
+    /// Changes when a large entry begins to arrive from the leader.
+    pub fn watch_incoming_entry(&self) -> watch::Receiver<Option<IncomingEntry>> {
+        self.0.incoming_entry.clone()
+    }
+
+    /// The size of the latest large entry from the leader, until it has been applied.
+    pub fn incoming_bytes(&self) -> u64 {
+        let Some(IncomingEntry { index, bytes }) = *self.0.incoming_entry.borrow() else {
+            return 0;
+        };
+        let applied = self.0.raft.metrics().borrow_watched().last_applied;
+        if applied.is_some_and(|last| last.index >= index.0) { 0 } else { bytes }
     }
 
     /// Unregisters the group from the cluster bus and stops it. The outcome of pending proposals is

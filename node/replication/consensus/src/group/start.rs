@@ -192,6 +192,7 @@ impl GroupHandle {
             })
         });
         let snapshot_receiver = SnapshotReceiver::new(snapshot_store, env.limits.message_bytes);
+        let (incoming_sender, incoming_entry) = watch::channel(None);
         let registration = env.registry.register(options.group.clone(), |unregistered| Member {
             cluster_id: options.cluster_id.clone(),
             me: options.raft_id,
@@ -204,6 +205,7 @@ impl GroupHandle {
             integrity: Arc::clone(&integrity),
             leader_contact: leader_contact.clone(),
             apply_backlog: ApplyBacklog::default(),
+            incoming_entry: incoming_sender,
             applied: cache_retention,
             fault: fault.clone(),
             disk_health: env.disk_health.clone(),
@@ -304,6 +306,7 @@ impl GroupHandle {
             resumer,
             retention: memory,
             catch_up,
+            incoming_entry,
             group: options.group,
             me: options.raft_id,
             timing: options.timing,

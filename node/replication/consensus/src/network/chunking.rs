@@ -15,6 +15,7 @@
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _};
 use quoris_proto::raft as wire;
+use quoris_types::LogIndex;
 use tonic::Status;
 
 use crate::types::ENTRY_BYTES_MAX;
@@ -42,6 +43,20 @@ pub(super) fn split_chunks(mut bytes: Bytes, chunk_bytes: usize) -> impl Iterato
     std::iter::from_fn(move || {
         (!bytes.is_empty()).then(|| bytes.split_to(chunk_bytes.min(bytes.len())))
     })
+}
+
+/// A large entry that the leader has announced.
+#[derive(Clone, Copy, Debug)]
+pub struct IncomingEntry {
+    pub index: LogIndex,
+    pub bytes: u64,
+}
+
+/// Returns the largest entry whose chunks follow `request`.
+pub(crate) fn largest_announced(request: &wire::AppendRequest) -> Option<IncomingEntry> {
+    let chunked = request.entries.iter().filter(|entry| entry.bytes_to_follow > 0);
+    let largest = chunked.max_by_key(|entry| entry.bytes_to_follow)?;
+    Some(IncomingEntry { index: LogIndex(largest.index), bytes: largest.bytes_to_follow })
 }
 
 /// Reassembles requests from received messages. The stream ends after an error.

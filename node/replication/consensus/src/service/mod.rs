@@ -65,7 +65,12 @@ impl Raft for RaftService {
         let member = self.groups.find(first.route.take())?;
         check_against_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take())
             .await?;
-        let messages = stream::once(async { Ok(first) }).chain(inbound);
+        let incoming_entry = member.incoming_entry.clone();
+        let messages = stream::once(async { Ok(first) }).chain(inbound).inspect(move |message| {
+            if let Some(entry) = message.as_ref().ok().and_then(chunking::largest_announced) {
+                incoming_entry.send_replace(Some(entry));
+            }
+        });
         let (follower, unregistered) = (member.clone(), member.unregistered.clone());
         // Holds one element per unanswered request.
         let (arrival_sender, arrivals) = mpsc::channel();

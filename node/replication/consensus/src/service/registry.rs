@@ -20,6 +20,7 @@ use crate::leadership::leader_contact::LeaderContact;
 use crate::log::cache_retention::LogCacheRetention;
 use crate::machine::adapter::Raft;
 use crate::machine::apply_backlog::ApplyBacklog;
+use crate::network::chunking::IncomingEntry;
 use crate::resume::Resumer;
 use crate::runtime::RngScope;
 
@@ -55,6 +56,7 @@ pub(crate) struct Member {
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) leader_contact: LeaderContact,
     pub(crate) apply_backlog: ApplyBacklog,
+    pub(crate) incoming_entry: watch::Sender<Option<IncomingEntry>>,
     /// Provides the applied index.
     pub(crate) applied: LogCacheRetention,
     pub(crate) fault: GroupFault,

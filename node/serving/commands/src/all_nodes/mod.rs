@@ -74,6 +74,7 @@ fn run_locally(
     required: Required,
     args: Args<'_>,
 ) -> Result<LocalRun> {
+    cx.gateway.admit_broadcast(args.from(0).map(<[u8]>::len).sum())?;
     let mut output = Vec::new();
     let mut writer =
         Writer::new(&mut output, Protocol::Resp3).with_limit(reply_bytes_max(cx.gateway));

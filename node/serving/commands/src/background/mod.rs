@@ -5,6 +5,7 @@ pub(crate) mod cron;
 pub(crate) mod defrag;
 pub(crate) mod fencing;
 pub(crate) mod file_edits;
+pub(crate) mod large_entries;
 pub(crate) mod samples;
 pub(crate) mod saves;
 pub(crate) mod storage_faults;

@@ -26,6 +26,15 @@ use crate::{ClientId, StreamError};
 /// Further commands are rejected while those that wait for a leader take this many bytes.
 const HELD_BYTES_MAX: usize = 64 << 20;
 
+/// The memory that a gateway has for responses.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Room {
+    /// The leader must start no large response.
+    pub is_full: bool,
+    /// The size of the replies that the gateway could buffer for one client.
+    pub reply_bytes: usize,
+}
+
 /// Counters since the node started.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stats {
@@ -196,7 +205,7 @@ impl Forwarder {
                 .collect(),
             acl_version,
             feed: (shard != self.own_shard)
-                .then_some(wire::Feed { position: session.feed_position }),
+                .then_some(wire::Feed { position: session.feed_position, accepts_omissions: true }),
             ..wire::Open::default()
         }
     }
@@ -221,12 +230,12 @@ impl Forwarder {
         sender.poll_frame(cx).map(|it| it.map(frame))
     }
 
-    /// Handles the flow control fields of a leader's frame. While `is_full`, that leader starts no
-    /// large response.
-    pub fn on_flow(&mut self, epoch: u64, flow: Option<wire::Flow>, is_full: bool) {
+    /// Handles the flow control fields of a leader's frame, and reports this node's `room`.
+    pub fn on_flow(&mut self, epoch: u64, flow: Option<wire::Flow>, room: Room, now: Instant) {
         if let Some(sender) = self.sender(epoch) {
-            flow.inspect(|flow| sender.on_flow(*flow));
-            sender.set_full(is_full);
+            flow.inspect(|flow| sender.on_flow(*flow, now));
+            sender.set_full(room.is_full);
+            sender.set_room(room.reply_bytes);
         }
     }
 

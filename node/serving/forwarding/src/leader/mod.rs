@@ -71,6 +71,7 @@ pub struct Stream {
     waiting_bytes: usize,
     /// While it has a feed, the log index that was last reported on it.
     feed_index: Option<u64>,
+    accepts_omissions: bool,
     /// The latest entry passed to [`Stream::await_delivery`]. `None` until the stream is confirmed.
     awaited_index: Option<u64>,
     keyspace_events: KeyspaceEvents,
@@ -97,6 +98,7 @@ impl Stream {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             feed_index: None,
+            accepts_omissions: open.feed.is_some_and(|feed| feed.accepts_omissions),
             awaited_index: None,
             keyspace_events: KeyspaceEvents::default(),
             task: None,
@@ -138,8 +140,14 @@ impl Stream {
         self.awaited_index.is_some()
     }
 
-    pub fn on_flow(&mut self, flow: wire::Flow) {
-        self.sender.on_flow(flow);
+    pub fn on_flow(&mut self, flow: wire::Flow, now: Instant) {
+        self.sender.on_flow(flow, now);
+    }
+
+    /// The size at which a response should end, if that may be more than usual. A client has one
+    /// request outstanding, so it gets one response per round trip.
+    pub fn response_bytes(&self) -> usize {
+        self.sender.message_bytes()
     }
 
     /// Handles a complete message.
@@ -298,7 +306,20 @@ impl Stream {
         self.feed_index.is_some()
     }
 
+    /// Whether the gateway understands a message whose payload is omitted.
+    pub fn accepts_omissions(&self) -> bool {
+        self.accepts_omissions
+    }
+
+    /// Whether a message of about `bytes` can be published, and leaves room for the next ones.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.sender.push_bytes() + bytes <= self.push_bytes_max - self.push_bytes_max / 8
+    }
+
     pub fn publish(&mut self, message: wire::Publication) {
+        if message.is_omitted && !self.accepts_omissions {
+            return self.close();
+        }
         self.push(0, Body::Publication(message));
     }
 
@@ -334,6 +355,13 @@ impl Stream {
 
     pub fn origin(&self) -> Origin {
         Origin { session: self.session, epoch: self.epoch }
+    }
+
+    /// Has the gateway close a client, unless the stream has ended.
+    pub fn close_client(&mut self, client: ClientId) {
+        if !self.is_closed() {
+            self.send(client, Body::Closed(wire::Closed {}));
+        }
     }
 
     pub fn send_step_reply(&mut self, id: TransactionId, reply: wire::StepReply) {

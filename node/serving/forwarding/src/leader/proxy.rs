@@ -200,8 +200,6 @@ impl Proxy {
     /// Has the gateway close the client, unless the stream has ended.
     pub fn close(&mut self, stream: &mut Stream) {
         self.drop_commands();
-        if !stream.is_closed() {
-            stream.send(self.client, Body::Closed(wire::Closed {}));
-        }
+        stream.close_client(self.client);
     }
 }

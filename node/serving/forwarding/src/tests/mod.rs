@@ -258,7 +258,7 @@ impl Cluster {
             (&mut self.leaders[index], Context::from_waker(Waker::noop()), 0);
         while let Poll::Ready(Some(frame)) = self.forwarder.poll_frame(leader.stream.epoch(), &cx) {
             bytes += frame.encoded_len();
-            frame.flow.inspect(|flow| leader.stream.on_flow(*flow));
+            frame.flow.inspect(|flow| leader.stream.on_flow(*flow, self.node.now));
             for message in frame.messages {
                 let (client, now) = (message.client, self.node.now);
                 if let Some(message) = leader.requests.add(message, allocate).unwrap()
@@ -277,7 +277,13 @@ impl Cluster {
         while let Poll::Ready(Some(frame)) = self.leaders[index].stream.poll_frame(&cx) {
             assert!(frame.encoded_len() < 400_000);
             bytes += frame.encoded_len();
-            self.forwarder.on_flow(self.leaders[index].stream.epoch(), frame.flow, self.is_full);
+            let room = crate::gateway::Room { is_full: self.is_full, reply_bytes: 0 };
+            self.forwarder.on_flow(
+                self.leaders[index].stream.epoch(),
+                frame.flow,
+                room,
+                self.node.now,
+            );
             for message in frame.messages {
                 let message = self.leaders[index].responses.add(message, allocate).unwrap();
                 match message.and_then(|it| self.forwarder.on_message(shard, it).unwrap()) {

@@ -491,7 +491,8 @@ impl World {
             return;
         };
         let cx = Context::from_waker(Waker::noop());
-        self.forwarder.on_flow(stream.epoch(), None, self.is_gateway_full);
+        let room = crate::gateway::Room { is_full: self.is_gateway_full, reply_bytes: 0 };
+        self.forwarder.on_flow(stream.epoch(), None, room, self.node.now);
         while let Poll::Ready(Some(frame)) = self.forwarder.poll_frame(stream.epoch(), &cx) {
             to_leader.push_back(frame);
         }
@@ -502,7 +503,10 @@ impl World {
         let requests = large_bytes(to_leader.iter().flat_map(|it| &it.messages));
         let responses = large_bytes(to_gateway.iter().flat_map(|it| &it.messages));
         let bytes = requests.max(if stream.is_closed() { 0 } else { responses });
-        assert!(bytes < 13 * CHUNK_BYTES, "{bytes} bytes of large messages are in transit");
+        assert!(
+            bytes < (crate::window::CHUNKS_MAX + 1) * CHUNK_BYTES,
+            "{bytes} bytes of large messages are in transit"
+        );
         self.history.cases.extend((bytes >= 12 * CHUNK_BYTES).then_some("full window"));
     }
 
@@ -545,7 +549,8 @@ impl World {
                 _ => {}
             }
         }
-        self.forwarder.on_flow(epoch, frame.flow, self.is_gateway_full);
+        let room = crate::gateway::Room { is_full: self.is_gateway_full, reply_bytes: 0 };
+        self.forwarder.on_flow(epoch, frame.flow, room, self.node.now);
         true
     }
 
@@ -555,7 +560,7 @@ impl World {
         let Some(inbound) = self.shards[at].serving() else { return false };
         let Some(frame) = inbound.to_leader.pop_front() else { return false };
         inbound.heard_at = now;
-        frame.flow.inspect(|flow| inbound.stream.on_flow(*flow));
+        frame.flow.inspect(|flow| inbound.stream.on_flow(*flow, now));
         for message in frame.messages {
             let Inbound { stream, reassembly, proxies, blocked, .. } =
                 self.shards[at].serving().unwrap();

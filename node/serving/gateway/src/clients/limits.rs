@@ -134,13 +134,49 @@ impl Clients {
         if bytes > self.memory.output_bytes_max() {
             self.end_contention(session);
         }
-        let mut buffer = Vec::new();
-        if bytes > self.memory.output_bytes_max() || buffer.try_reserve_exact(bytes).is_err() {
+        let buffer = self.try_allocate(bytes);
+        if buffer.is_none() {
             self.evict_for_oversized_reply(session, bytes);
-            return None;
+        }
+        buffer
+    }
+
+    /// Admits a copy of a client's bytes, which the caller must make at once. Every copy that can be
+    /// large needs this, [`Clients::make_room`], or a [`Writer`](quoris_resp::Writer) with a limit.
+    pub fn admit_copy(&self, bytes: usize) -> bool {
+        let fits = bytes <= self.memory.output_bytes_max();
+        self.memory.note_allocation(if fits { bytes } else { 0 });
+        fits
+    }
+
+    /// Returns an empty buffer of this capacity if it is [admitted](Clients::admit_copy).
+    pub(crate) fn try_allocate(&self, bytes: usize) -> Option<Vec<u8>> {
+        let mut buffer = Vec::new();
+        self.try_reserve(&mut buffer, bytes).then_some(buffer)
+    }
+
+    /// Ensures capacity for `bytes` more in `buffer`, if that is [admitted](Clients::admit_copy).
+    pub(crate) fn try_reserve(&self, buffer: &mut Vec<u8>, bytes: usize) -> bool {
+        let (needed, doubled) = (buffer.len() + bytes, 2 * buffer.capacity());
+        needed <= buffer.capacity() || {
+            let capacity = needed.max(doubled.min(self.memory.output_bytes_max()));
+            self.admit_copy(capacity) && buffer.try_reserve_exact(capacity - buffer.len()).is_ok()
+        }
+    }
+
+    /// Closes the largest clients until `bytes` are free, for a copy that cannot be refused because
+    /// its request was admitted before those clients took the memory.
+    #[cold]
+    pub fn make_room(&self, bytes: usize, spared: Option<&Session>) {
+        self.memory.note_allocation(usize::MAX);
+        while self.memory.headroom() < bytes as u64 {
+            let used = self.memory_bytes();
+            self.evict_largest((used - used / 4).max(self.limits.buffers.client_bytes_min), spared);
+            if self.memory_bytes() >= used {
+                break;
+            }
         }
         self.memory.note_allocation(bytes);
-        Some(buffer)
     }
 
     #[cold]
@@ -298,6 +334,12 @@ impl Clients {
 
     pub(crate) fn output_budget_bytes(&self) -> usize {
         self.client_memory_limit().unwrap_or(usize::MAX).min(self.output_bytes_max())
+    }
+
+    /// The memory that the buffers of the admin port may use together.
+    pub fn admin_budget_bytes(&self) -> usize {
+        let available = self.memory.request_bytes_max().max(self.limits.buffers.client_bytes_min);
+        self.client_memory_limit().unwrap_or(usize::MAX).min(available)
     }
 
     /// Returns the size limit for an incomplete request or a queued transaction.

@@ -76,11 +76,24 @@ impl Clients {
         });
     }
 
-    /// Sends output to which `CLIENT REPLY` does not apply, such as a push message.
+    /// Sends output to which `CLIENT REPLY` does not apply, such as a push message. Closes the client
+    /// instead if its strings do not fit into memory.
     pub fn push(&self, session: &Rc<Session>, write: impl FnOnce(&mut Writer<'_>)) {
-        session.append(write);
+        if !session.append(self.output_bytes_max(), write) {
+            self.evict_for_oversized_reply(session, session.transport.output_bytes());
+        }
         self.count_output(session, session.transport.output_capacity());
         self.flusher.mark_dirty(session);
+    }
+
+    /// Like [`Clients::push`], for the parts of output that is encoded already.
+    pub fn push_encoded(&self, session: &Rc<Session>, parts: &[&[u8]]) {
+        let bytes = parts.iter().map(|part| part.len()).sum();
+        if session.transport.reserve_output(|buffer| self.try_reserve(buffer, bytes)) {
+            self.push(session, |output| parts.iter().for_each(|part| output.raw(part)));
+        } else {
+            self.evict_for_oversized_reply(session, bytes);
+        }
     }
 
     /// Takes an empty buffer from the pool, or returns a new one.

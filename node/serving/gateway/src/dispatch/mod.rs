@@ -107,6 +107,13 @@ pub(crate) fn process_input(
     progress
 }
 
+/// Whether a proxy's response should grow beyond `bytes`, because its gateway is far away.
+#[cold]
+fn extends_response(gateway: &Gateway, session: &Session, bytes: usize) -> bool {
+    session.proxy().is_some_and(|proxy| bytes < proxy.stream.borrow().response_bytes())
+        && bytes < gateway.clients.output_budget_bytes() / 8
+}
+
 fn dispatch_commands(
     gateway: &Rc<Gateway>,
     session: &Rc<Session>,
@@ -150,7 +157,10 @@ fn dispatch_commands(
                 );
             }
             match step {
-                StepResult::Next if output.len() > OUTPUT_PAUSE_BYTES => {
+                StepResult::Next
+                    if output.len() > OUTPUT_PAUSE_BYTES
+                        && !extends_response(gateway, session, output.len()) =>
+                {
                     gateway.service.note_allocation(output.len());
                     state.parser = RequestParser::default();
                     return (

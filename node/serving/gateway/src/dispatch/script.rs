@@ -90,7 +90,7 @@ impl Runner<'_> {
             };
             session.waits.has_slow_response.set(gateway.is_slow_response(now));
             if !reply.is_empty() {
-                gateway.clients.push(&session, |output| output.raw(&reply));
+                gateway.clients.push_encoded(&session, &[&reply]);
             }
             Ok(())
         }));

@@ -303,7 +303,10 @@ async fn complete_on_all_nodes(
         }
     }
     session.leave_exec();
-    gateway.clients.reply(&session, |writer| writer.raw(&output));
+    if session.options.end_command() {
+        gateway.clients.push_encoded(&session, &[&output]);
+    }
+    gateway.clients.flusher.mark_dirty(&session);
     if closes {
         session.transport.close_after_reply();
     }

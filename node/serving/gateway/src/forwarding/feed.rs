@@ -10,6 +10,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use quoris_engine::effects::EventClass;
 use quoris_forwarding::leader::Stream;
 use quoris_proto::forwarding as wire;
@@ -28,7 +29,8 @@ pub(super) fn missed_messages(
     // A disaster recovery can shorten the log.
     let is_valid = position <= Some(end_of(gateway.service.applied_index()));
     let backlog = gateway.pubsub.backlog.borrow();
-    Some(backlog.since(position).filter(|_| is_valid)?.cloned().collect())
+    let missed: Vec<_> = backlog.since(position).filter(|_| is_valid)?.cloned().collect();
+    (feed.accepts_omissions || missed.iter().all(|it| !it.is_omitted)).then_some(missed)
 }
 
 pub(super) fn report_progress(gateway: &Gateway, stream: &RefCell<Stream>) {
@@ -39,18 +41,35 @@ pub(super) fn report_progress(gateway: &Gateway, stream: &RefCell<Stream>) {
     }
 }
 
-/// Records a message of the entry that is being applied, and sends it to all feeds.
-pub(crate) fn publish(gateway: &Gateway, kind: Kind, message: (&[u8], &[u8])) {
-    let (mut backlog, index) =
-        (gateway.pubsub.backlog.borrow_mut(), gateway.service.applied_index());
+/// Records a message of the entry that is being applied, and sends it to all feeds. A gateway gets a
+/// large payload only if it has a subscriber, and if the copies fit into memory.
+pub(crate) fn publish(gateway: &Gateway, kind: Kind, (channel, payload): (&[u8], &[u8])) {
+    let (clients, index) = (&gateway.clients, gateway.service.applied_index());
     let streams = gateway.inbound_streams.borrow();
-    let mut feeds = streams.values().filter(|it| it.borrow().has_feed()).peekable();
-    match index {
-        Some(index) if !gateway.routing.is_single_shard() || feeds.peek().is_some() => {
-            let message = backlog.push(index, message, kind == Kind::Shard);
-            feeds.for_each(|stream| stream.borrow_mut().publish(message.clone()));
-        }
-        _ => backlog.discard_through(index),
+    let feeds: Vec<_> = streams.values().filter(|it| it.borrow().has_feed()).cloned().collect();
+    drop(streams);
+    let is_needed = !gateway.routing.is_single_shard() || !feeds.is_empty();
+    // Each stream encodes its own copy.
+    let fits = || clients.admit_copy(channel.len() * (1 + feeds.len()));
+    let Some(index) = index.filter(|_| is_needed && fits()) else {
+        feeds.iter().for_each(|stream| stream.borrow_mut().close());
+        return gateway.pubsub.backlog.borrow_mut().discard_through(index);
+    };
+    let backlog = &gateway.pubsub.backlog;
+    let kept = backlog.borrow_mut().push(index, (channel, payload), kind == Kind::Shard);
+    for stream in feeds {
+        let (node, accepts_omissions) =
+            (stream.borrow().node(), stream.borrow().accepts_omissions());
+        let needs_payload = kept.is_omitted
+            && (!accepts_omissions || gateway.pubsub.may_receive(node, kind, channel))
+            && stream.borrow().has_room(channel.len() + payload.len());
+        let message = if needs_payload && clients.admit_copy(2 * payload.len()) {
+            let payload = Bytes::copy_from_slice(payload);
+            wire::Publication { payload, is_omitted: false, ..kept.clone() }
+        } else {
+            kept.clone()
+        };
+        stream.borrow_mut().publish(message);
     }
 }
 

@@ -156,11 +156,9 @@ impl StreamTask {
                 frame = next_frame => frame,
             };
             let (Some(frame), now) = (frame, Instant::now()) else { return };
-            frame.flow.inspect(|flow| self.stream.borrow_mut().on_flow(*flow));
+            frame.flow.inspect(|flow| self.stream.borrow_mut().on_flow(*flow, now));
             for message in frame.messages {
-                let allocate =
-                    |id, bytes| self.gateway.clients.allocate(self.proxies.get(&id)?, bytes);
-                match reassembly.add(message, allocate) {
+                match reassembly.add(message, |id, bytes| self.allocate(id, bytes)) {
                     Ok(Some(message)) => self.on_message(message, now),
                     Ok(None) => {}
                     Err(_) => return,
@@ -170,6 +168,20 @@ impl StreamTask {
                 release_timer.as_mut().reset(now + RELEASE_DELAY);
             }
         }
+    }
+
+    /// Returns the buffer for a large request or step, or else fails its client or its transaction.
+    fn allocate(&self, id: u64, bytes: usize) -> Option<Vec<u8>> {
+        if let Some(proxy) = self.proxies.get(&id) {
+            return self.gateway.clients.allocate(proxy, bytes);
+        }
+        let buffer = self.gateway.clients.try_allocate(bytes);
+        if buffer.is_none() {
+            // The ID is that of a transaction, or of a client whose settings are arriving.
+            self.stream.borrow_mut().close_client(id);
+            super::participant::refuse_large_step(&self.gateway, &self.stream, id);
+        }
+        buffer
     }
 
     /// Runs the requests that have waited for the backlog, in the order of their arrival.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use quoris_bus::{ForwardedId, LeaderFrames};
 use quoris_engine::sessions::RequestId;
-use quoris_forwarding::gateway::{Client, Event, Forwarder, Settlement};
+use quoris_forwarding::gateway::{Client, Event, Forwarder, Room, Settlement};
 use quoris_forwarding::{Link, Reassembly};
 use quoris_proto::forwarding as wire;
 use quoris_proto::forwarding::leader_message::Body;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{RETRY_INTERVAL, advance, feed};
 use crate::gateway::Gateway;
-use crate::session::{Kind, Session};
+use crate::session::Session;
 
 const FULL_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -129,8 +129,23 @@ async fn run_stream(
             .unwrap_or(Some(wire::LeaderFrame::default()))
             .ok_or(io::ErrorKind::UnexpectedEof)?;
         for message in frame.messages {
-            let allocate = |client, bytes| clients.allocate(&*clients.get(client)?, bytes);
+            let mut is_refused = false;
+            let allocate = |client, bytes| match clients.get(client) {
+                Some(session) => clients.allocate(&session, bytes),
+                // No client is served without `Opened`, whose stored replies have a budget.
+                None if !forwarder.borrow().is_connected(shard) => Some(Vec::with_capacity(bytes)),
+                None if client == 0 || forwarder.borrow_mut().coordinator().is_running(client) => {
+                    let buffer = clients.try_allocate(bytes);
+                    is_refused = buffer.is_none();
+                    buffer
+                }
+                None => None,
+            };
             let Some(message) = reassembly.add(message, allocate).map_err(io::Error::other)? else {
+                if is_refused {
+                    // The next stream omits a large publication, and repeats the transaction.
+                    return Err(io::ErrorKind::OutOfMemory.into());
+                }
                 continue;
             };
             if matches!(message.body, Some(Body::Opened(_)))
@@ -144,10 +159,7 @@ async fn run_stream(
                     on_client_message(gateway, shard, client, body)
                 }
                 Some(Event::Opened(settlement)) => on_opened(gateway, shard, &settlement)?,
-                Some(Event::Publication(message)) => {
-                    let kind = if message.sharded { Kind::Shard } else { Kind::Channel };
-                    gateway.pubsub.deliver_from_feed(kind, (&message.channel, &message.payload));
-                }
+                Some(Event::Publication(message)) => gateway.pubsub.deliver_from_feed(&message),
                 Some(Event::StepReply(id, reply)) => {
                     forwarder.borrow_mut().coordinator().on_reply(shard, id, reply, Instant::now());
                 }
@@ -159,7 +171,8 @@ async fn run_stream(
             let lacks_room = clients.is_filled_with_output(reassembly.bytes());
             full_since = lacks_room.then(|| full_since.unwrap_or_else(Instant::now));
             is_full = full_since.is_some_and(|since| since.elapsed() < full_timeout);
-            forwarder.borrow_mut().on_flow(epoch, frame.flow, is_full);
+            let room = Room { is_full, reply_bytes: clients.output_budget_bytes() / 8 };
+            forwarder.borrow_mut().on_flow(epoch, frame.flow, room, Instant::now());
         }
     }
 }

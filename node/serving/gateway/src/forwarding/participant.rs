@@ -39,8 +39,7 @@ pub(super) fn on_step(
     id: TransactionId,
     mut step: Step,
 ) {
-    if stream.borrow().is_closed() || gateway.service.leader_term() != Some(stream.borrow().term())
-    {
+    if !is_current(gateway, stream) {
         return stream.borrow_mut().close();
     }
     let checked = match &mut step.kind {
@@ -53,6 +52,20 @@ pub(super) fn on_step(
     };
     let origin = stream.borrow().origin();
     gateway.service.on_step((origin, id), step, checked.err());
+}
+
+/// Ends a transaction whose step does not fit into memory. Only steps that can be refused are large.
+pub(super) fn refuse_large_step(gateway: &Gateway, stream: &RefCell<Stream>, id: TransactionId) {
+    if !is_current(gateway, stream) {
+        return stream.borrow_mut().close();
+    }
+    let step = Step { causal_time_ms: 0, kind: Some(Kind::Lock(Lock::default())) };
+    let origin = stream.borrow().origin();
+    gateway.service.on_step((origin, id), step, Some(reply(Status::TooLarge)));
+}
+
+fn is_current(gateway: &Gateway, stream: &RefCell<Stream>) -> bool {
+    !stream.borrow().is_closed() && gateway.service.leader_term() == Some(stream.borrow().term())
 }
 
 /// Applies the checks of dispatch that the shard does not know, and names clients by their proxies.

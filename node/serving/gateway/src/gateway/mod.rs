@@ -168,6 +168,19 @@ impl Gateway {
             + self.instruments.monitor_feed_bytes()
     }
 
+    /// Admits `bytes` of a client that are sent to every other node, none of which can refuse them.
+    ///
+    /// # Errors
+    /// `-OOM` if this node cannot hold a message for each, or another node cannot decode one.
+    pub fn admit_broadcast(&self, bytes: usize) -> quoris_engine::Result {
+        let fits = bytes <= crate::clients::OUTPUT_PAUSE_BYTES || {
+            let nodes = self.cluster.view.topology().nodes().len();
+            8 * bytes as u64 <= self.cluster.memory.peer_free_memory_min()
+                && self.clients.admit_copy(bytes * nodes)
+        };
+        if fits { Ok(()) } else { Err(quoris_engine::error::OUT_OF_MEMORY) }
+    }
+
     /// Creates the gateway. `new_service` creates the shard's service with this gateway as its
     /// frontend, and `new_replicas` the component that serves Redis replicas.
     pub fn new(
@@ -380,7 +393,7 @@ impl Gateway {
     ) {
         if self.pubsub.is_interested(stream.node(), channel) {
             let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
-            stream.publish(Publication { channel, payload, sharded: false, position: None });
+            stream.publish(Publication { channel, payload, ..Publication::default() });
         }
     }
 

@@ -5,8 +5,7 @@
 //! the form of an `ECHO` command, because client libraries parse every line and some tools replay it.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -28,6 +27,9 @@ use crate::net::remote;
 use crate::session::{CloseState, Session};
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+
+/// The approximate size of the pieces in which a feed is sent.
+const OUTPUT_BYTES: usize = 64 << 10;
 
 /// A receiver of this node's commands.
 pub(super) enum Monitor {
@@ -53,25 +55,50 @@ impl Monitor {
 /// The lines that have yet to be sent to another node.
 #[derive(Default)]
 pub(super) struct Feed {
-    lines: RefCell<String>,
+    /// Each ends with a line feed. The first may be partly sent.
+    lines: RefCell<VecDeque<Bytes>>,
+    bytes: Cell<usize>,
+    accepts_fragments: bool,
     is_closed: Cell<bool>,
     changed: Notify,
 }
 
 impl Feed {
-    /// Returns false, and closes the feed, if more than `bytes_max` are waiting.
-    fn push(&self, line: &str, bytes_max: usize) -> bool {
-        if self.lines.borrow().len() > bytes_max {
+    /// Returns false, and closes the feed, if more than `bytes_max` are waiting. One line that is
+    /// sent in fragments does not count.
+    fn push(&self, line: &Bytes, bytes_max: usize) -> bool {
+        let first_bytes = self.lines.borrow().front().map_or(0, Bytes::len);
+        if self.bytes.get() - first_bytes > bytes_max
+            || !self.accepts_fragments && line.len() > bytes_max
+        {
             self.close();
             return false;
         }
-        self.lines.borrow_mut().extend([line, "\n"]);
+        self.lines.borrow_mut().push_back(line.clone());
+        self.bytes.update(|bytes| bytes + line.len());
         self.changed.notify_one();
         true
     }
 
+    fn take_output(&self) -> Bytes {
+        let (mut lines, mut output) = (self.lines.borrow_mut(), Vec::new());
+        while output.len() < OUTPUT_BYTES
+            && let Some(line) = lines.front_mut()
+        {
+            let bytes_max = if self.accepts_fragments { OUTPUT_BYTES } else { usize::MAX };
+            output.extend_from_slice(&line.split_to(line.len().min(bytes_max)));
+            lines.pop_front_if(|line| line.is_empty());
+        }
+        self.bytes.update(|bytes| bytes - output.len());
+        if !lines.is_empty() {
+            self.changed.notify_one();
+        }
+        output.into()
+    }
+
     fn close(&self) {
         self.lines.take();
+        self.bytes.set(0);
         self.is_closed.set(true);
         self.changed.notify_one();
     }
@@ -122,19 +149,20 @@ impl Instruments {
     }
 
     /// Returns this node's commands for a monitor on another node.
-    pub(crate) fn open_monitor_feed(&self) -> OutputStream {
-        let feed = Rc::new(Feed::default());
+    pub(crate) fn open_monitor_feed(&self, request: wire::Monitor) -> OutputStream {
+        let feed =
+            Rc::new(Feed { accepts_fragments: request.accepts_fragments, ..Feed::default() });
         self.push_monitor(Monitor::Remote(Rc::downgrade(&feed)));
         let lines = stream::unfold(feed, async |feed| {
             feed.changed.notified().await;
-            (!feed.is_closed.get()).then(|| (Bytes::from(feed.lines.take()), feed))
+            (!feed.is_closed.get()).then(|| (feed.take_output(), feed))
         });
         stream::iter([Bytes::new()]).chain(lines).boxed_local()
     }
 
     pub(crate) fn monitor_feed_bytes(&self) -> usize {
         let monitors = self.monitors.borrow();
-        monitors.iter().filter_map(Monitor::feed).map(|it| it.lines.borrow().capacity()).sum()
+        monitors.iter().filter_map(Monitor::feed).map(|it| it.bytes.get()).sum()
     }
 
     pub fn remove_monitor(&self, session: &Session) {
@@ -153,7 +181,10 @@ impl Instruments {
     }
 
     pub(super) fn show_to_monitors(&self, executed: &ExecutedCommand<'_>, source: Source) {
-        let line = format_line(executed, source, self.clock.unix_us());
+        let Some(line) = format_line(&self.clients, executed, source, self.clock.unix_us()) else {
+            tracing::warn!("closing the monitors, because a command is too large to be shown");
+            return self.close_monitors();
+        };
         let bytes_max = self.clients.limits.buffers.pubsub_queue_bytes;
         self.retain_monitors(|monitor| match monitor {
             Monitor::Client { session, .. } => session.transport.close_state() == CloseState::Open,
@@ -161,7 +192,7 @@ impl Instruments {
         });
         for monitor in &*self.monitors.borrow() {
             if let Monitor::Client { session, .. } = monitor {
-                self.clients.push(session, |reply| reply.simple(&line));
+                push_line(&self.clients, session, &line);
             }
         }
     }
@@ -184,7 +215,7 @@ impl Instruments {
 }
 
 async fn open(cluster: &Cluster, node: NodeId) -> Option<OutputStream> {
-    let body = wire::request::Body::Monitor(wire::Monitor {});
+    let body = wire::request::Body::Monitor(wire::Monitor { accepts_fragments: true });
     remote::call(cluster, node, body).await.ok().map(|(_, stream)| stream)
 }
 
@@ -207,9 +238,17 @@ async fn relay(
     };
     loop {
         if let Some(mut stream) = stream.take() {
-            while let Some(lines) = stream.next().await {
-                let lines = String::from_utf8_lossy(&lines);
-                clients.push(session, |reply| lines.lines().for_each(|line| reply.simple(line)));
+            let mut partial = Vec::new();
+            while let Some(output) = stream.next().await {
+                for piece in output.split_inclusive(|byte| *byte == b'\n') {
+                    if !clients.try_reserve(&mut partial, piece.len()) {
+                        return clients.evict_for_oversized_reply(session, partial.len());
+                    }
+                    partial.extend_from_slice(piece);
+                    if piece.ends_with(b"\n") {
+                        push_line(clients, session, &std::mem::take(&mut partial));
+                    }
+                }
             }
         }
         notify("not monitored");
@@ -228,48 +267,65 @@ fn format_time(unix_us: u64) -> String {
     format!("{}.{:06}", unix_us / 1_000_000, unix_us % 1_000_000)
 }
 
-/// Formats one line: time, database, client address and arguments. Script calls show `lua` as the
-/// address.
-pub(crate) fn format_line(executed: &ExecutedCommand<'_>, source: Source, now_us: u64) -> String {
-    let mut line = format_time(now_us);
-    let _ = write!(line, " [{} ", executed.db);
-    let _ = match source {
-        Source::Client => write!(line, "{}]", executed.session.endpoint.peer),
-        Source::Script => write!(line, "lua]"),
-    };
-    for arg in redacted(executed) {
-        line.push(' ');
-        quote(arg, &mut line);
-    }
-    line
+/// Sends a line that ends with a line feed as a status reply.
+fn push_line(clients: &Clients, session: &Rc<Session>, line: &[u8]) {
+    clients.push_encoded(session, &[b"+", &line[..line.len() - 1], b"\r\n"]);
 }
 
-/// Appends `bytes` in double quotes, escaping non-printable characters.
-pub fn quote(bytes: &[u8], out: &mut String) {
-    out.push('"');
-    for &byte in bytes {
-        match byte {
-            b'"' | b'\\' => out.extend(['\\', byte as char]),
-            b'\n' => out.push_str("\\n"),
-            b'\r' => out.push_str("\\r"),
-            b'\t' => out.push_str("\\t"),
-            0x07 => out.push_str("\\a"),
-            0x08 => out.push_str("\\b"),
-            b' '..=b'~' => out.push(byte as char),
-            _ => {
-                let _ = write!(out, "\\x{byte:02x}");
-            }
-        }
+/// Formats one line: time, database, client address, arguments and a line feed. Script calls show
+/// `lua` as the address. Returns `None` if the line does not fit into memory.
+fn format_line(
+    clients: &Clients,
+    executed: &ExecutedCommand<'_>,
+    source: Source,
+    now_us: u64,
+) -> Option<Bytes> {
+    let (time, db, args) = (format_time(now_us), executed.db, redacted(executed));
+    let mut line = Vec::from(match source {
+        Source::Client => format!("{time} [{db} {}]", executed.session.endpoint.peer),
+        Source::Script => format!("{time} [{db} lua]"),
+    });
+    let quoted_len = |arg: &[u8]| arg.iter().map(|byte| escape(*byte).1).sum::<usize>() + 3;
+    let bytes = args.iter().map(|arg| quoted_len(arg)).sum::<usize>() + 1;
+    clients.try_reserve(&mut line, bytes).then(|| {
+        args.iter().for_each(|arg| quote(arg, &mut line));
+        line.push(b'\n');
+        line.into()
+    })
+}
+
+/// Appends a space and `bytes` in double quotes.
+fn quote(bytes: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(b" \"");
+    for (escaped, len) in bytes.iter().map(|byte| escape(*byte)) {
+        out.extend_from_slice(&escaped[..len]);
     }
-    out.push('"');
+    out.push(b'"');
+}
+
+/// Returns the printable form of a byte, and its length.
+#[inline]
+fn escape(byte: u8) -> ([u8; 4], usize) {
+    let hex = |digit: u8| b"0123456789abcdef"[usize::from(digit)];
+    let letter = match byte {
+        b'"' | b'\\' => byte,
+        b'\n' => b'n',
+        b'\r' => b'r',
+        b'\t' => b't',
+        0x07 => b'a',
+        0x08 => b'b',
+        b' '..=b'~' => return ([byte, 0, 0, 0], 1),
+        _ => return ([b'\\', b'x', hex(byte >> 4), hex(byte & 15)], 4),
+    };
+    ([b'\\', letter, 0, 0], 2)
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     fn quoting_matches_redis() {
-        let mut out = String::new();
+        let mut out = Vec::new();
         super::quote("x\x01\n\"\\ü\t\x07\x08\r~\x7f".as_bytes(), &mut out);
-        assert_eq!(out, r#""x\x01\n\"\\\xc3\xbc\t\a\b\r~\x7f""#);
+        assert_eq!(out, br#" "x\x01\n\"\\\xc3\xbc\t\a\b\r~\x7f""#);
     }
 }

@@ -8,6 +8,8 @@ use quoris_proto::forwarding as wire;
 use quoris_types::LogIndex;
 
 pub(crate) const BYTES_MAX: usize = 4 << 20;
+/// A larger payload is omitted, so that it does not displace the messages of other channels.
+const PAYLOAD_BYTES_MAX: usize = BYTES_MAX / 4;
 /// Bytes charged per message in addition to its channel and payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
@@ -28,7 +30,7 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Adds the next message of the entry at `index`, and returns it.
+    /// Adds the next message of the entry at `index`, and returns it as it is kept.
     pub(crate) fn push(
         &mut self,
         index: LogIndex,
@@ -38,9 +40,11 @@ impl Backlog {
         let last = self.messages.back().map(|(position, _)| *position).or(self.discarded);
         let ordinal =
             last.filter(|last| last.0 == index.0).map_or(0, |last| last.1.saturating_add(1));
+        let is_omitted = payload.len() > PAYLOAD_BYTES_MAX;
         let message = wire::Publication {
             channel: Bytes::copy_from_slice(channel),
-            payload: Bytes::copy_from_slice(payload),
+            payload: Bytes::copy_from_slice(if is_omitted { &[] } else { payload }),
+            is_omitted,
             sharded,
             position: Some(wire::Position { log_index: index.0, ordinal }),
         };
@@ -92,7 +96,7 @@ mod tests {
         assert_eq!(count(&backlog, None), None);
         assert_eq!(count(&backlog, Some((4, u64::MAX))), Some(3));
         assert_eq!(count(&backlog, Some((5, 0))), Some(2));
-        backlog.push(LogIndex(8), (b"c", &vec![0; BYTES_MAX - 300]), false);
+        backlog.push(LogIndex(8), (&vec![0; BYTES_MAX - 299], &vec![0; BYTES_MAX]), false);
         assert_eq!(count(&backlog, Some((5, 0))), None);
         assert_eq!(count(&backlog, Some((5, 1))), Some(2));
         backlog.discard_through(Some(LogIndex(9)));

@@ -153,6 +153,25 @@ impl Hub {
         }
     }
 
+    /// Disconnects the subscribers of a message that this node cannot deliver. Without its `channel`,
+    /// that may be any for which `is_receiver` holds.
+    pub(super) fn close_receivers(
+        &self,
+        kind: Kind,
+        channel: Option<&[u8]>,
+        is_receiver: impl Fn(&Subscriber) -> bool,
+    ) {
+        self.close_subscribers("a message is too large", |subscribed, name, subscriber| {
+            let matches = |channel| match (subscribed, kind) {
+                (Kind::Pattern, Kind::Channel) => {
+                    ChannelMatcher::new(channel).matches(name) != Some(false)
+                }
+                _ => subscribed == kind && name == channel,
+            };
+            is_receiver(subscriber) && channel.is_none_or(matches)
+        });
+    }
+
     /// Subscribes a client and writes a confirmation for each name.
     pub fn subscribe(
         &self,

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use quoris_resp::{Protocol, Writer};
 
-use crate::clients::Clients;
+use crate::clients::{Clients, LARGE_OUTPUT_BYTES};
 use crate::session::{CloseState, Session};
 
 /// Upper bound on the RESP framing of one element.
@@ -20,24 +20,28 @@ pub struct Publisher<'a> {
 /// A push message of bulk strings.
 pub(crate) struct Message<'a> {
     elements: &'a [&'a [u8]],
-    /// The RESP2 and RESP3 encodings, built on first use.
+    /// An upper bound on the size of its encoding.
+    bytes: usize,
+    /// The RESP2 and RESP3 encodings of a small message, built on first use.
     encodings: [Vec<u8>; 2],
 }
 
 impl<'a> Message<'a> {
     pub(crate) fn new(elements: &'a [&'a [u8]]) -> Self {
-        Message { elements, encodings: [Vec::new(), Vec::new()] }
+        let bytes: usize = elements.iter().map(|element| element.len() + FRAMING_BYTES_MAX).sum();
+        Message { elements, bytes: bytes + FRAMING_BYTES_MAX, encodings: [Vec::new(), Vec::new()] }
+    }
+
+    fn write(elements: &[&[u8]], writer: &mut Writer<'_>) {
+        writer.push(elements.len());
+        elements.iter().for_each(|element| writer.bulk(element));
     }
 
     fn encoded(&mut self, protocol: Protocol) -> &[u8] {
         let encoded = &mut self.encodings[protocol as usize];
         if encoded.is_empty() {
-            let bytes: usize =
-                self.elements.iter().map(|element| element.len() + FRAMING_BYTES_MAX).sum();
-            encoded.reserve(bytes + FRAMING_BYTES_MAX);
-            let mut writer = Writer::new(encoded, protocol);
-            writer.push(self.elements.len());
-            self.elements.iter().for_each(|element| writer.bulk(element));
+            encoded.reserve(self.bytes);
+            Self::write(self.elements, &mut Writer::new(encoded, protocol));
         }
         encoded
     }
@@ -52,17 +56,22 @@ impl<'a> Message<'a> {
         if session.transport.close_state() != CloseState::Open {
             return false;
         }
-        let encoded = self.encoded(session.options.protocol.get());
+        let protocol = session.options.protocol.get();
         match publisher {
-            Some(publisher) if publisher.id == session.id => {
-                publisher.messages.extend_from_slice(encoded);
+            Some(Publisher { id, messages }) if *id == session.id => {
                 // The messages are copied to the output afterwards.
-                if publisher.messages.len() > clients.output_bytes_max() / 2 {
-                    clients.evict_for_oversized_reply(session, publisher.messages.len());
-                    *publisher.messages = Vec::new();
+                if messages.len() + self.bytes > clients.output_bytes_max() / 2 {
+                    clients.evict_for_oversized_reply(session, messages.len());
+                    **messages = Vec::new();
+                } else {
+                    Self::write(self.elements, &mut Writer::new(messages, protocol));
                 }
             }
+            _ if self.bytes > LARGE_OUTPUT_BYTES => {
+                clients.push(session, |writer| Self::write(self.elements, writer));
+            }
             _ => {
+                let encoded = self.encoded(protocol);
                 if !session.try_append_raw(encoded) {
                     let mut output = clients.take_buffer();
                     output.extend_from_slice(encoded);

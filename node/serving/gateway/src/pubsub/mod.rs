@@ -29,13 +29,15 @@
 //! A message is missed if a full queue drops it, or if its sender filters it out because it does not
 //! know a subscription yet. The sender reports both ([`gaps`]) ahead of any later message, and the
 //! receiver closes the affected subscribers. A node that stays cut off from a live peer gets no such
-//! report, and closes all of them.
+//! report, and closes all of them. A large message travels in [`fragments`]. If it does not fit into
+//! the receiver's memory, the receiver closes the subscribers of its channel.
 //!
 //! A standalone client outlives the leader, and would not notice a message that was lost with it.
 //! It therefore gets the messages of scripts and transactions from the log of its own node, or
 //! from the feed of another shard. Their replies wait for that in the same way as that to `PUBLISH`.
 
 pub(crate) mod backlog;
+mod fragments;
 mod gaps;
 mod holds;
 mod hub;
@@ -68,6 +70,7 @@ pub use self::message::Publisher;
 use self::peer::Peer;
 use self::relay::Inbound;
 pub(crate) use self::relay::{InboundStreams, run};
+use crate::clients::OUTPUT_PAUSE_BYTES;
 use crate::hooks::RedisReplicas;
 use crate::session::{HoldReason, Kind, Session};
 
@@ -147,6 +150,12 @@ impl PubSub {
         let (sharded, is_logged) = (kind == Kind::Shard, matches!(origin, Origin::Log(_)));
         let buckets = LazyCell::new(|| buckets_of_message(channel, is_logged));
         let queued = LazyCell::new(|| {
+            let bytes = channel.len() + payload.len();
+            if bytes > OUTPUT_PAUSE_BYTES {
+                let publisher =
+                    if let Origin::Client(session) = origin { Some(&**session) } else { None };
+                self.hub.clients.make_room(bytes, publisher);
+            }
             let mut payload = Bytes::from([channel, payload].concat());
             let channel = payload.split_to(channel.len());
             (wire::Publication { channel, payload, sharded, is_logged, age_ms: 0 }, Instant::now())
@@ -240,8 +249,20 @@ impl PubSub {
     }
 
     /// Delivers a message or notification of another shard to the standalone clients.
-    pub(crate) fn deliver_from_feed(&self, kind: Kind, message: (&[u8], &[u8])) {
-        self.hub.deliver_to(kind, message, &mut None, |it| it.session.is_standalone());
+    pub(crate) fn deliver_from_feed(&self, message: &quoris_proto::forwarding::Publication) {
+        let kind = if message.sharded { Kind::Shard } else { Kind::Channel };
+        let is_receiver = |it: &hub::Subscriber| it.session.is_standalone();
+        if message.is_omitted {
+            self.hub.close_receivers(kind, Some(&message.channel), is_receiver);
+        } else {
+            self.hub.deliver_to(kind, (&message.channel, &message.payload), &mut None, is_receiver);
+        }
+    }
+
+    /// Whether `node` may have a subscriber for a message.
+    pub(crate) fn may_receive(&self, node: RaftId, kind: Kind, channel: &[u8]) -> bool {
+        let peers = self.peers.borrow();
+        peers.get(&node).is_none_or(|peer| peer.borrow().receiver_count(kind, channel).is_some())
     }
 
     /// Whether `node` may have a subscriber for a notification. If not, records it as filtered out.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::gaps::{Gaps, age_ms, buckets_of_message, buckets_of_name};
 use super::holds::Acks;
 use super::patterns::ChannelMatcher;
-use super::{Kind, pattern_matches};
+use super::{Kind, fragments, pattern_matches};
 
 /// Acknowledgments may be delayed while the queue is below this fraction of its limit.
 const DELAYED_ACK_DIVISOR: usize = 64;
@@ -74,6 +74,9 @@ struct Stream {
     replay_end: u64,
     /// The last message that was sent.
     sent: u64,
+    /// The bytes of the next message that were sent as fragments.
+    fragment_bytes: usize,
+    accepts_fragments: bool,
     /// When the node last acknowledged a message or had none outstanding. `None` once it has stalled.
     progress_at: Option<Instant>,
     waker: Option<Waker>,
@@ -210,6 +213,7 @@ impl Peer {
     pub(super) fn apply_interest(&mut self, interest: &wire::Interest, now: Instant) -> u64 {
         let Peer { queue, stream, .. } = self;
         interest.changes.iter().for_each(|change| stream.apply(change));
+        stream.accepts_fragments = interest.accepts_fragments;
         let was_updating = std::mem::replace(&mut stream.is_updating, !interest.complete);
         if interest.complete && stream.interest.replace(interest.number).is_none() {
             (stream.replay_end, stream.progress_at) = (queue.last_number(), Some(now));
@@ -272,7 +276,10 @@ impl Peer {
         };
         let dropped = queue.dropped.as_ref().filter(|_| stream.sent < queue.previous);
         let new_buckets = std::mem::take(&mut stream.new_buckets).into_iter();
-        (stream.sent, stream.acked_interest) = (stream.sent.max(queue.previous), stream.interest);
+        if stream.sent < queue.previous {
+            (stream.sent, stream.fragment_bytes) = (queue.previous, 0);
+        }
+        stream.acked_interest = stream.interest;
         let mut batch = wire::PublishBatch {
             acked_interest,
             epoch: self.epoch,
@@ -288,11 +295,21 @@ impl Peer {
         while bytes < BATCH_BYTES
             && let Some((message, published_at)) = unsent.next()
         {
-            bytes += charged_bytes(message);
-            stream.sent += 1;
+            let mut message = message.clone();
+            if stream.accepts_fragments
+                && let Some(fragment) = fragments::next(&mut message, stream.fragment_bytes)
+            {
+                stream.fragment_bytes += fragment.data.len();
+                // The previous fragment has left, although nothing is acknowledged yet.
+                stream.progress_at = Some(now);
+                batch.fragment = Some(fragment);
+                break;
+            }
+            bytes += charged_bytes(&message);
+            (stream.sent, stream.fragment_bytes) = (stream.sent + 1, 0);
             let is_replayed = stream.sent <= stream.replay_end;
             let age_ms = if is_replayed { age_ms(*published_at, now) } else { 0 };
-            batch.publications.push(wire::Publication { age_ms, ..message.clone() });
+            batch.publications.push(wire::Publication { age_ms, ..message });
         }
         Poll::Ready(Some(batch))
     }
@@ -322,7 +339,7 @@ mod tests {
         };
         let number = peer.stream.interest.unwrap_or(0) + 1;
         let changes = changes.iter().map(change).collect();
-        let interest = wire::Interest { number, complete, changes, acked_message: 0 };
+        let interest = wire::Interest { number, complete, changes, ..Default::default() };
         peer.apply_interest(&interest, Instant::now());
     }
 

@@ -14,6 +14,7 @@ use send_wrapper::SendWrapper;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
+use super::fragments::{Lost, Reassembly};
 use super::gaps::{Gaps, buckets_of_name, may_follow};
 use super::hub::{Hub, Subscriber};
 use super::peer::Peer;
@@ -153,29 +154,39 @@ async fn receive(pubsub: Rc<PubSub>, Inbound { source, generation, mut batches }
     let is_current = || source.borrow().is_current(generation);
     // Only later subscriptions can be younger than a replayed message.
     let (acked_earlier, mut deliveries) = (acks.acked(), 0);
+    let mut reassembly = Reassembly::default();
     while let Some(batch) = batches.next().await.filter(|_| is_current()) {
         let (now, mut number) = (Instant::now(), batch.previous);
         close_on_gaps(hub, &mut source.borrow_mut(), &batch, now);
         hub.holds.acknowledge(&acks, batch.acked_interest.min(hub.sequence()));
-        for message in batch.publications {
+        for mut message in batch.publications {
             number = number.saturating_add(1);
+            let completeness = reassembly.complete(number, &mut message);
             if !(is_current() && source.borrow_mut().advance(number)) {
                 continue;
             }
             let wire::Publication { channel, payload, sharded, is_logged, age_ms } = message;
             let kind = if sharded { Kind::Shard } else { Kind::Channel };
-            pubsub.redis_replicas.on_message(kind, &channel, &payload);
             let is_receiver = |it: &Subscriber| {
                 !(is_logged && it.session.is_standalone())
                     && (age_ms == 0
                         || it.sequence <= acked_earlier
                         || may_follow(age_ms, it.since, now))
             };
+            if let Err(lost) = completeness {
+                let channel = (lost == Lost::Payload).then_some(&channel[..]);
+                hub.close_receivers(kind, channel, is_receiver);
+                continue;
+            }
+            pubsub.redis_replicas.on_message(kind, &channel, &payload);
             deliveries += 1 + hub.deliver_to(kind, (&channel, &payload), &mut None, is_receiver);
             if deliveries > DELIVERIES_PER_YIELD {
                 deliveries = 0;
                 tokio::task::yield_now().await;
             }
+        }
+        if let Some(fragment) = &batch.fragment {
+            reassembly.add(number.saturating_add(1), fragment, &hub.clients);
         }
         if batch.needs_ack {
             source.borrow_mut().send_ack();

@@ -452,9 +452,10 @@ impl Session {
         self.transport.put_output(bytes, self.options.protocol.get());
     }
 
-    /// Appends a reply or a push message. The caller marks the session as dirty.
-    pub(crate) fn append(&self, write: impl FnOnce(&mut Writer<'_>)) {
-        self.transport.append(self.options.protocol.get(), write);
+    /// Appends a reply or a push message. Returns false if the output would have exceeded `limit`
+    /// bytes, and is incomplete. The caller marks the session as dirty.
+    pub(crate) fn append(&self, limit: usize, write: impl FnOnce(&mut Writer<'_>)) -> bool {
+        self.transport.append(self.options.protocol.get(), limit, write)
     }
 
     /// Appends encoded bytes if the session already has an output buffer. Returns `false`
@@ -462,7 +463,7 @@ impl Session {
     pub(crate) fn try_append_raw(&self, bytes: &[u8]) -> bool {
         let has_buffer = self.transport.output_capacity() > 0;
         if has_buffer {
-            self.append(|writer| writer.raw(bytes));
+            self.append(usize::MAX, |writer| writer.raw(bytes));
         }
         has_buffer
     }

@@ -372,8 +372,25 @@ impl Transport {
         }
     }
 
-    pub(super) fn append(&self, protocol: Protocol, write: impl FnOnce(&mut Writer<'_>)) {
-        write(&mut Writer::new(&mut self.output.borrow_mut().bytes, protocol));
+    pub(super) fn append(
+        &self,
+        protocol: Protocol,
+        limit: usize,
+        write: impl FnOnce(&mut Writer<'_>),
+    ) -> bool {
+        let output = &mut self.output.borrow_mut().bytes;
+        let mut writer = Writer::new(output, protocol).with_limit(limit);
+        write(&mut writer);
+        !writer.is_truncated()
+    }
+
+    /// Lets `reserve` enlarge the buffer to which replies are appended, and returns its result.
+    pub(crate) fn reserve_output(&self, reserve: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
+        // Measuring the free memory reads the size of all buffers.
+        let mut buffer = self.take_output();
+        let is_reserved = reserve(&mut buffer);
+        self.output.borrow_mut().bytes = buffer;
+        is_reserved
     }
 
     pub(super) fn discard_output(&self) {

@@ -106,6 +106,11 @@ impl Psync {
         if !self.leader.receives_all.get() {
             return;
         }
+        // Like a request, it is copied several times on its way through the log.
+        let bytes = channel.len() + payload.len();
+        if !self.clients.admit_copy(4 * bytes) {
+            return tracing::warn!(bytes, "too little memory to send a message to Redis replicas");
+        }
         let command: &[u8] = if kind == Kind::Shard { b"SPUBLISH" } else { b"PUBLISH" };
         let mut messages = self.leader.messages.borrow_mut();
         encode_command(&mut messages, [b"quoris.propagate", command, channel, payload].into_iter());

@@ -142,7 +142,7 @@ impl Psync {
     fn send_stream(&self, session: &Rc<Session>, bytes: &[u8]) {
         // A single output buffer would double as it grows.
         session.transport.seal_output();
-        self.clients.push(session, |reply| reply.raw(bytes));
+        self.clients.push_encoded(session, &[bytes]);
     }
 
     fn applied_index(&self) -> LogIndex {

@@ -44,7 +44,8 @@ use std::sync::Arc;
 use quoris_bus::Secret;
 use quoris_env::Entropy;
 use quoris_storage::{
-    DataDir, Disk, IdentityError, Meta, MetaError, TOPOLOGY_KEY, peek_meta, read_file, replace_private_file,
+    DataDir, Disk, IdentityError, Meta, MetaError, TOPOLOGY_KEY, peek_meta, read_file,
+    replace_private_file,
 };
 use quoris_topology::{
     Address, ClusterId, NodeId, Plan, PlanError, PlannedShard, ShardId, Topology,

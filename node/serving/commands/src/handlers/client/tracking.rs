@@ -207,6 +207,9 @@ fn tracking(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     match &*args.keyword(2) {
         b"on" => {
             cx.gateway.clients.admit_client_state(cx.session, &args)?;
+            if cx.spans_nodes() {
+                cx.gateway.admit_broadcast(args.from(3).map(<[u8]>::len).sum())?;
+            }
             let options = raw.validate(cx.session.tracking.borrow().as_deref())?;
             // The reply must not depend on whether the target happens to share the gateway.
             if options.redirect != 0 && cx.spans_nodes() && cx.session.in_exec.get() {

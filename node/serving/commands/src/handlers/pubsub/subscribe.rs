@@ -90,6 +90,7 @@ fn subscribe(
         cx.gateway.check_membership()?;
     }
     cx.gateway.clients.admit_client_state(cx.session, &args)?;
+    cx.gateway.admit_broadcast(args.from(1).map(<[u8]>::len).sum())?;
     let names: Vec<Rc<[u8]>> = args.from(1).map(Rc::from).collect();
     cx.gateway.pubsub.hub.subscribe(cx.session, kind, &names, reply);
     Ok(Outcome::Pushed)
