@@ -21,7 +21,7 @@ use quoris_tests::{http, wait};
 use redis::cluster::ClusterClient;
 use redis::{ClientTlsConfig, Commands as _, TlsCertificates};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::json;
 use tempfile::TempDir;
@@ -52,6 +52,15 @@ impl Certificates {
 
     /// Connects without a client certificate. Returns `None` if the handshake fails.
     fn connect(&self, port: u16) -> Option<StreamOwned<ClientConnection, TcpStream>> {
+        self.connect_as(None, port)
+    }
+
+    /// Like [`Self::connect`], with the client certificate of `identity`.
+    fn connect_as(
+        &self,
+        identity: Option<&Certificates>,
+        port: u16,
+    ) -> Option<StreamOwned<ClientConnection, TcpStream>> {
         let mut roots = RootCertStore::empty();
         let authority = CertificateDer::from_pem_file(self.path("ca.crt"));
         roots.add(authority.expect("the file is valid PEM")).expect("the certificate is valid");
@@ -60,8 +69,15 @@ impl Certificates {
         let config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .expect("the provider supports the default versions")
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+            .with_root_certificates(roots);
+        let config = match identity {
+            None => config.with_no_client_auth(),
+            Some(files) => {
+                let certificate = CertificateDer::from_pem_file(files.path("client.crt")).unwrap();
+                let key = PrivateKeyDer::from_pem_file(files.path("client.key")).unwrap();
+                config.with_client_auth_cert(vec![certificate], key).unwrap()
+            }
+        };
         let name = ServerName::try_from("localhost").expect("the name is valid");
         let mut tls =
             ClientConnection::new(Arc::new(config), name).expect("the settings are valid");
@@ -87,6 +103,11 @@ struct TlsNode {
 
 impl TlsNode {
     fn start(certificates: &Certificates) -> TlsNode {
+        TlsNode::start_with(certificates, &[])
+    }
+
+    /// `overrides` replace the default arguments.
+    fn start_with(certificates: &Certificates, overrides: &[&str]) -> TlsNode {
         let mut node = Node::prepare(&[], &[]);
         let (port, admin_port) = (free_port(), free_port());
         let [certificate, key, ca] =
@@ -103,7 +124,10 @@ impl TlsNode {
                 ["--admin-tls", "yes"],
                 ["--appendfsync", "no"],
             ]
-            .concat(),
+            .concat()
+            .into_iter()
+            .chain(overrides.iter().copied())
+            .collect::<Vec<_>>(),
         );
         node.spawn();
         TlsNode { port, admin_port, _node: node }
@@ -175,10 +199,62 @@ fn admin_port_serves_only_https_and_reloads_its_certificate() {
 }
 
 #[test]
+fn dashboard_admits_exactly_the_clients_that_a_client_port_would() {
+    let certificates = Certificates::new();
+    let (port, socket) = (free_port().to_string(), certificates.path("socket"));
+    // The arguments, and whether they admit plaintext, TLS, and TLS with a certificate.
+    let cases: [(&[&str], _); 5] = [
+        (&[], [false, false, true]),
+        (&["--tls-auth-clients", "optional"], [false, true, true]),
+        (&["--tls-auth-clients", "no"], [false, true, true]),
+        (&["--standalone-port", &port], [true; 3]),
+        (&["--tls-port", "0", "--unixsocket", &socket], [false; 3]),
+    ];
+    for (arguments, expected) in cases {
+        let mut admitted = Vec::new();
+        for (admin_tls, identities) in [("no", &[None][..]), ("yes", &[None, Some(&certificates)])]
+        {
+            let arguments = [arguments, &["--admin-tls", admin_tls]].concat();
+            let node = TlsNode::start_with(&certificates, &arguments);
+            wait::until("the node listens", || {
+                TcpStream::connect(("127.0.0.1", node.admin_port)).ok()
+            });
+            let request = |identity, line: &str, headers: &str, body: &str| {
+                let headers = format!("Content-Type: application/json\r\n{headers}");
+                if admin_tls == "no" {
+                    return http::request(node.admin_port, line, &headers, body);
+                }
+                let stream = certificates.connect_as(identity, node.admin_port).unwrap();
+                http::request_on(stream, line, &headers, body)
+            };
+            wait::until("the metrics need no certificate", || {
+                request(None, "GET /metrics", "", "").contains("\nredis_up").then_some(())
+            });
+            let logins: Vec<_> =
+                identities.iter().map(|it| request(*it, "POST /api/login", "", "{}")).collect();
+            assert!(
+                logins.iter().all(|it| it.contains("session") || it.contains("DENIED")),
+                "{logins:?}"
+            );
+            admitted.extend(logins.iter().map(|it| it.contains("session")));
+            // A session is no substitute for the certificate.
+            if let Some((_, rest)) = logins[logins.len() - 1].split_once(r#""session":""#) {
+                let session = format!("Quoris-Session: {}\r\n", &rest[..40]);
+                let body = r#"{"nodes": ["*"], "commands": [["PING"]]}"#;
+                let response = request(None, "POST /api/run", &session, body);
+                assert_eq!(response.contains("PONG"), logins[0].contains("session"), "{response}");
+            }
+        }
+        assert_eq!(admitted, expected, "{arguments:?}");
+    }
+}
+
+#[test]
 fn dashboard_reaches_tls_only_nodes_as_its_own_user() {
     let cluster = TlsCluster::new();
     let post = |path: &str, headers: &str, body: &serde_json::Value| {
-        let stream = cluster.certificates.connect(cluster.nodes[0].admin_port);
+        let certificates = &cluster.certificates;
+        let stream = certificates.connect_as(Some(certificates), cluster.nodes[0].admin_port);
         http::post_api_on(stream.expect("the certificate is trusted"), path, headers, body).1
     };
     let token = wait::until("the login succeeds", || {

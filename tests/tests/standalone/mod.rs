@@ -14,6 +14,7 @@ mod frameworks;
 mod gray_failures;
 mod hotkeys;
 mod jobs;
+mod large_inputs;
 mod memory;
 mod outages;
 mod pipelines;

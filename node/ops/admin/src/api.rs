@@ -8,17 +8,16 @@
 //! | `POST /api/status` | returns the cluster status and diagnostics |
 //! | `POST /api/directives` | returns the configuration reference |
 //!
-//! A local node is reached through an in-memory connection that carries the browser's address, so
-//! the node itself enforces protected mode, passwords and ACLs. Remote nodes are reached over TCP
-//! like any client would. The browser identifies nodes only by ID, never by address, so the API
-//! cannot be used to reach other servers.
+//! A node admits each request, by the browser's address and certificate. A local node is then reached
+//! through an in-memory connection, so the node itself enforces passwords and ACLs. Remote nodes are
+//! reached over TCP like any client would. The browser identifies nodes only by ID, never by address,
+//! so the API cannot be used to reach other servers.
 //!
 //! The session token travels in a header that only the dashboard page can set. There are no cookies
 //! or other credentials that a browser would attach to a cross-site request; [`crate::csrf`] has
 //! the remaining checks.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -32,15 +31,17 @@ use quoris_diagnostics::endpoint::{Endpoint, Identity};
 use quoris_diagnostics::job::{self, STATUS_COMMAND};
 use quoris_diagnostics::json::status_json;
 use quoris_diagnostics::status::{ClusterStatus, NodeReport, ReportError};
+use quoris_gateway::RelayedPeer;
 use quoris_resp::Reply;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::json::{Encoding, Json};
-use crate::node_registry::NodeRegistry;
+use crate::memory::{Reservation, Usage, to_json};
+use crate::node_registry::{Admission, NodeRegistry};
 use crate::resp_client::{ClientError, Command, Credentials, Route, run_commands};
 use crate::{connection_state, csrf};
 
@@ -52,6 +53,8 @@ const DEFAULT_TIMEOUT_MS: u64 = 5_000;
 /// Timeout for the status query, which the dashboard displays live.
 const STATUS_TIMEOUT_MS: u64 = 3_000;
 const TIMEOUT_MS_MAX: u64 = 60_000;
+/// An upper bound on the memory of a parsed value of a request, without its text.
+const VALUE_BYTES: usize = 256;
 
 /// A source of cryptographically secure random bytes.
 pub(crate) type TokenSource = fn() -> [u8; 20];
@@ -63,6 +66,14 @@ pub(crate) struct Api {
     sessions: Mutex<BTreeMap<String, Session>>,
     /// Limits the TCP connections to other nodes.
     outbound_permits: Semaphore,
+    memory: Usage,
+}
+
+/// An admitted request.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    peer: RelayedPeer,
+    pub(crate) reservation: Arc<Reservation>,
 }
 
 struct Session {
@@ -95,17 +106,11 @@ pub(crate) struct RunRequest {
 
 /// One node's replies, or the reason why it gave none.
 #[derive(Serialize)]
-struct NodeReplies {
+struct NodeReplies<R = Reply> {
     id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
-    #[serde(serialize_with = "as_json")]
-    replies: Vec<Reply>,
-}
-
-#[expect(clippy::ptr_arg, reason = "serde passes a reference to the field")]
-fn as_json<S: Serializer>(replies: &Vec<Reply>, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(replies.iter().map(Json))
+    replies: Vec<R>,
 }
 
 impl Api {
@@ -119,6 +124,7 @@ impl Api {
             token_source,
             sessions: Mutex::default(),
             outbound_permits: Semaphore::new(outbound_max),
+            memory: Usage::default(),
         }
     }
 
@@ -126,11 +132,22 @@ impl Api {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Admits a request only if its connection is as secure as the client ports require.
+    pub(crate) async fn admit(&self, peer: RelayedPeer) -> Result<Caller, ApiResponse> {
+        match self.registry.admit(peer).await {
+            Some(Admission::Admitted { budget_bytes }) => {
+                Ok(Caller { peer, reservation: self.memory.reservation(budget_bytes) })
+            }
+            Some(Admission::Denied(text)) => Err(error_response(StatusCode::FORBIDDEN, &text)),
+            None => Err(unavailable("This node is not running, or not responding.")),
+        }
+    }
+
     /// Creates a session if a local node accepts the credentials.
     pub(crate) async fn login(
         &self,
         body: &[u8],
-        peer: SocketAddr,
+        caller: &Caller,
         host: Option<&str>,
     ) -> ApiResponse {
         let Ok(Login { user, password }) = serde_json::from_slice(body) else {
@@ -144,7 +161,7 @@ impl Api {
         }
         let whoami = vec![vec![b"ACL".to_vec(), b"WHOAMI".to_vec()]];
         let current_user =
-            match self.run_locally(&credentials, peer, &whoami, DEFAULT_TIMEOUT_MS).await {
+            match self.run_locally(&credentials, caller, &whoami, DEFAULT_TIMEOUT_MS).await {
                 Ok(replies) => replies[0].as_str().unwrap_or_default().to_owned(),
                 Err(answer) => return answer,
             };
@@ -200,9 +217,13 @@ impl Api {
         self: &Arc<Self>,
         session: &str,
         body: &[u8],
-        peer: SocketAddr,
+        caller: &Caller,
     ) -> ApiResponse {
         let Some(credentials) = self.session_credentials(session) else { return session_expired() };
+        let values = body.split(|byte| *byte == b',').count();
+        if let Err(error) = caller.reservation.grow(2 * body.len() + values * VALUE_BYTES) {
+            return unavailable(&error.to_string());
+        }
         let Ok(RunRequest { nodes, commands, encoding, timeout_ms }) = serde_json::from_slice(body)
         else {
             return malformed_request();
@@ -225,10 +246,10 @@ impl Api {
         }
         let time_limit = timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS).min(TIMEOUT_MS_MAX);
         if nodes.is_empty() {
-            return match self.run_locally(&credentials, peer, &commands, time_limit).await {
+            return match self.run_locally(&credentials, caller, &commands, time_limit).await {
                 Ok(replies) => {
                     let id = self.registry.running_ids().into_iter().next().unwrap_or_default();
-                    run_response(vec![NodeReplies { id, error: None, replies }], encoding)
+                    run_response(&[NodeReplies { id, error: None, replies }], encoding, caller)
                 }
                 Err((StatusCode::UNAUTHORIZED, _)) => {
                     self.sessions().remove(session);
@@ -241,8 +262,9 @@ impl Api {
         if nodes != ["*"] {
             members.retain(|member| nodes.contains(&member.id));
         }
-        let results = self.run_on_members(members, &credentials, peer, commands, time_limit).await;
-        run_response(results, encoding)
+        let results =
+            self.run_on_members(members, &credentials, caller, commands, time_limit).await;
+        run_response(&results, encoding, caller)
     }
 
     /// Runs `commands` on all `members` concurrently.
@@ -250,7 +272,7 @@ impl Api {
         self: &Arc<Self>,
         members: Vec<Member>,
         credentials: &Credentials,
-        peer: SocketAddr,
+        caller: &Caller,
         commands: Vec<Command>,
         timeout_ms: u64,
     ) -> Vec<NodeReplies> {
@@ -258,10 +280,10 @@ impl Api {
         let mut tasks = JoinSet::new();
         for member in members {
             let (api, credentials) = (Arc::clone(self), credentials.clone());
-            let commands = Arc::clone(&commands);
+            let (commands, caller) = (Arc::clone(&commands), caller.clone());
             tasks.spawn(async move {
                 let result =
-                    api.run_on_member(&member, &credentials, peer, &commands, timeout_ms).await;
+                    api.run_on_member(&member, &credentials, &caller, &commands, timeout_ms).await;
                 let (replies, error) = match result {
                     Ok(replies) => (replies, None),
                     Err(error) => (Vec::new(), Some(error.to_string())),
@@ -277,7 +299,7 @@ impl Api {
     pub(crate) async fn cluster_status(
         self: &Arc<Self>,
         session: &str,
-        peer: SocketAddr,
+        caller: &Caller,
     ) -> ApiResponse {
         let Some(credentials) = self.session_credentials(session) else { return session_expired() };
         let members = self.registry.members().await;
@@ -287,7 +309,7 @@ impl Api {
         commands.push(to_args(&STATUS_COMMAND));
         let started_at = Instant::now();
         let results = self
-            .run_on_members(members.clone(), &credentials, peer, commands, STATUS_TIMEOUT_MS)
+            .run_on_members(members.clone(), &credentials, caller, commands, STATUS_TIMEOUT_MS)
             .await;
         let local_ids = self.registry.running_ids();
         let is_auth_error =
@@ -330,16 +352,19 @@ impl Api {
     async fn run_locally(
         &self,
         credentials: &Credentials,
-        peer: SocketAddr,
+        caller: &Caller,
         commands: &[Command],
         timeout_ms: u64,
     ) -> Result<Vec<Reply>, ApiResponse> {
-        let stream =
-            self.registry.running_ids().iter().find_map(|id| self.registry.connect(id, peer));
+        let stream = self
+            .registry
+            .running_ids()
+            .iter()
+            .find_map(|id| self.registry.connect(id, caller.peer));
         let Some(stream) = stream else {
             return Err(unavailable("No node is running in this process."));
         };
-        let result = run_commands(Route::Local(stream), credentials, commands);
+        let result = run_commands(Route::Local(stream), credentials, commands, &caller.reservation);
         match timeout(Duration::from_millis(timeout_ms), result).await {
             Ok(Ok(replies)) => Ok(replies),
             Ok(Err(ClientError::Rejected(text))) if text.starts_with("DENIED") => {
@@ -358,13 +383,17 @@ impl Api {
         &self,
         member: &Member,
         credentials: &Credentials,
-        peer: SocketAddr,
+        caller: &Caller,
         commands: &[Command],
         timeout_ms: u64,
     ) -> Result<Vec<Reply>, ClientError> {
         let time_limit = Duration::from_millis(timeout_ms);
-        let result = if let Some(stream) = self.registry.connect(&member.id, peer) {
-            timeout(time_limit, run_commands(Route::Local(stream), credentials, commands)).await
+        let result = if let Some(stream) = self.registry.connect(&member.id, caller.peer) {
+            timeout(
+                time_limit,
+                run_commands(Route::Local(stream), credentials, commands, &caller.reservation),
+            )
+            .await
         } else {
             let permit = timeout(time_limit, self.outbound_permits.acquire()).await;
             let _permit = permit.map_err(|_| ClientError::Overloaded)?;
@@ -372,7 +401,8 @@ impl Api {
             let member = Endpoint::member(address.parse()?, Identity { cluster, shard, node: id });
             let tls = uses_tls.then(|| self.registry.tls().ok_or(ClientError::TlsOnly));
             let route = Route::Remote(&member, tls.transpose()?);
-            timeout(time_limit, run_commands(route, credentials, commands)).await
+            timeout(time_limit, run_commands(route, credentials, commands, &caller.reservation))
+                .await
         };
         result.unwrap_or(Err(ClientError::Timeout))
     }
@@ -410,10 +440,15 @@ fn user_name(credentials: &Credentials) -> &str {
     credentials.as_ref().map_or("default", |(user, _)| user)
 }
 
-fn run_response(mut results: Vec<NodeReplies>, encoding: Encoding) -> ApiResponse {
-    let replies = results.iter_mut().flat_map(|node| &mut node.replies);
-    replies.for_each(|reply| encoding.transcode(reply));
-    json_response(&results)
+fn run_response(results: &[NodeReplies], encoding: Encoding, caller: &Caller) -> ApiResponse {
+    let results = results.iter().map(|NodeReplies { id, error, replies }| {
+        let replies = replies.iter().map(|reply| Json(reply, encoding)).collect();
+        NodeReplies { id: id.clone(), error: error.clone(), replies }
+    });
+    match to_json(&results.collect::<Vec<_>>(), &caller.reservation) {
+        Ok(json) => (StatusCode::OK, json),
+        Err(error) => unavailable(&error.to_string()),
+    }
 }
 
 fn json_response(value: &(impl Serialize + ?Sized)) -> ApiResponse {

@@ -8,6 +8,8 @@
 //! | list, set | array |
 //! | map | `{"map": [[key, value], …]}`, in the order sent |
 
+use std::fmt;
+
 use quoris_resp::Reply;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -33,36 +35,14 @@ impl Encoding {
             Self::Latin1 => text.chars().map(|character| u8::try_from(character).ok()).collect(),
         }
     }
-
-    /// Converts the strings in `reply` from this encoding to UTF-8, which [`Json`] expects.
-    pub(crate) fn transcode(self, reply: &mut Reply) {
-        if self == Self::Utf8 {
-            return;
-        }
-        match reply {
-            Reply::Bulk(bytes) | Reply::Verbatim(_, bytes) => {
-                *bytes = bytes.iter().copied().map(char::from).collect::<String>().into_bytes();
-            }
-            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
-                items.iter_mut().for_each(|item| self.transcode(item));
-            }
-            Reply::Map(pairs) => {
-                for (key, value) in pairs {
-                    self.transcode(key);
-                    self.transcode(value);
-                }
-            }
-            Reply::Attributed(_, inner) => self.transcode(inner),
-            _ => {}
-        }
-    }
 }
 
-/// Serializes a reply as described in the module documentation.
-pub(crate) struct Json<'a>(pub(crate) &'a Reply);
+/// Serializes a reply as described in the module documentation, without copying it.
+pub(crate) struct Json<'a>(pub(crate) &'a Reply, pub(crate) Encoding);
 
 impl Serialize for Json<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let json = |reply| Json(reply, self.1);
         match self.0 {
             Reply::Simple(text) => serializer.collect_map([("status", text)]),
             Reply::Error(text) => serializer.collect_map([("error", text)]),
@@ -74,30 +54,37 @@ impl Serialize for Json<'_> {
             Reply::Double(number) => serializer.collect_str(number),
             Reply::BigNumber(text) => serializer.serialize_str(text),
             Reply::Bulk(bytes) | Reply::Verbatim(_, bytes) => {
-                serializer.serialize_str(&escape_invalid_utf8(bytes))
+                serializer.collect_str(&Text(bytes, self.1))
             }
             Reply::Null => serializer.serialize_none(),
             Reply::Boolean(value) => serializer.serialize_bool(*value),
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
-                serializer.collect_seq(items.iter().map(Json))
+                serializer.collect_seq(items.iter().map(json))
             }
             Reply::Map(pairs) => {
                 let pairs: Vec<_> =
-                    pairs.iter().map(|(key, value)| (Json(key), Json(value))).collect();
+                    pairs.iter().map(|(key, value)| (json(key), json(value))).collect();
                 serializer.collect_map([("map", pairs)])
             }
-            Reply::Attributed(_, reply) => Json(reply).serialize(serializer),
+            Reply::Attributed(_, reply) => json(reply).serialize(serializer),
         }
     }
 }
 
-fn escape_invalid_utf8(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        text.push_str(chunk.valid());
-        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
+struct Text<'a>(&'a [u8], Encoding);
+
+impl fmt::Display for Text<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.1 {
+            Encoding::Utf8 => self.0.utf8_chunks().try_for_each(|chunk| {
+                f.write_str(chunk.valid())?;
+                chunk.invalid().iter().try_for_each(|byte| write!(f, "\\x{byte:02x}"))
+            }),
+            Encoding::Latin1 => self.0.chunks(4096).try_for_each(|chunk| {
+                f.write_str(&chunk.iter().copied().map(char::from).collect::<String>())
+            }),
+        }
     }
-    text
 }
 
 #[cfg(test)]
@@ -122,7 +109,10 @@ mod tests {
             ),
         ];
         for (reply, json) in table {
-            assert_eq!(serde_json::to_string(&Json(&reply)).expect("the reply serializes"), json);
+            assert_eq!(
+                serde_json::to_string(&Json(&reply, Encoding::Utf8)).expect("the reply serializes"),
+                json
+            );
         }
     }
 }

@@ -24,6 +24,7 @@ mod connections;
 mod csrf;
 mod exposition;
 mod json;
+mod memory;
 mod node_registry;
 mod resp_client;
 mod server;

@@ -1,7 +1,7 @@
 //! Registry of the nodes in this process, and the channel through which other threads query them.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use quoris_commands::Server;
 use quoris_commands::admin::{DiskHealth, Member, Sample, Unfit};
 use quoris_diagnostics::health::{Exclusions, NotReady, readiness};
-use quoris_gateway::AdminTls;
+use quoris_gateway::{AdminTls, RelayedPeer};
 use serde_json::{Value, json};
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -59,6 +59,15 @@ impl Requester {
             _ => Ok(()),
         }
     }
+}
+
+/// A node's decision about a request to the API.
+pub(crate) enum Admission {
+    /// With the memory that all requests and responses may use together.
+    Admitted {
+        budget_bytes: usize,
+    },
+    Denied(String),
 }
 
 /// The result of querying a node from another thread.
@@ -163,31 +172,48 @@ impl NodeRegistry {
         self.nodes().values().flatten().map(describe).collect()
     }
 
-    /// Returns the cluster's members according to the first local node that responds in time.
+    /// Returns the cluster's members according to a local node.
     pub(crate) async fn members(&self) -> Vec<Member> {
-        let nodes: Vec<_> = self.nodes().values().flatten().cloned().collect();
-        for node in nodes {
-            if let Some(response_rx) = node.ask(|server| server.members())
-                && let Ok(Ok(members)) = timeout(FALLBACK_TIMEOUT, response_rx).await
-            {
-                return members;
-            }
-        }
-        Vec::new()
+        self.query_any(|server| server.members()).await.unwrap_or_default()
     }
 
-    /// Calls [`Server::accepts_host`] on the first running node. Returns `None` if it does not
-    /// respond.
+    /// Calls [`Server::accepts_host`]. Returns `None` if no node responds.
     pub(crate) async fn accepts_host(&self, host: &str, user: &str) -> Option<bool> {
-        let node = self.nodes().values().flatten().next().cloned()?;
         let (host, user) = (host.to_owned(), user.to_owned());
-        let response_rx = node.ask(move |server| server.accepts_host(&host, &user))?;
-        timeout(QUERY_TIMEOUT, response_rx).await.ok()?.ok()
+        self.query_any(move |server| server.accepts_host(&host, &user)).await
+    }
+
+    /// Decides whether `peer` may use the API. Returns `None` if no node responds.
+    pub(crate) async fn admit(&self, peer: RelayedPeer) -> Option<Admission> {
+        self.query_any(move |server| match server.gateway.admit_relayed(peer) {
+            Ok(()) => {
+                Admission::Admitted { budget_bytes: server.gateway.clients.admin_budget_bytes() }
+            }
+            Err(error) => Admission::Denied(error.as_str().to_owned()),
+        })
+        .await
+    }
+
+    /// Returns the answer of the first node that responds in time.
+    async fn query_any<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&Rc<Server>) -> T + Clone + Send + 'static,
+    ) -> Option<T> {
+        let nodes: Vec<_> = self.nodes().values().flatten().cloned().collect();
+        for (index, node) in nodes.iter().enumerate() {
+            let limit = if index + 1 < nodes.len() { FALLBACK_TIMEOUT } else { QUERY_TIMEOUT };
+            if let Some(response_rx) = node.ask(query.clone())
+                && let Ok(Ok(response)) = timeout(limit, response_rx).await
+            {
+                return Some(response);
+            }
+        }
+        None
     }
 
     /// Opens an in-memory connection to a local node on behalf of a client at `peer`. Returns
     /// `None` if the node is not running or its queue is full.
-    pub(crate) fn connect(&self, id: &str, peer: SocketAddr) -> Option<DuplexStream> {
+    pub(crate) fn connect(&self, id: &str, peer: RelayedPeer) -> Option<DuplexStream> {
         let node = self.nodes().values().flatten().find(|node| node.id == id).cloned()?;
         let (client_end, stream) = duplex(STREAM_BYTES);
         let serve: NodeQuery = Box::new(move |server| server.gateway.serve_in_memory(stream, peer));

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::connection_state;
+use crate::memory::{ReplyReader, Reservation};
 
 /// A command name and its arguments.
 pub(crate) type Command = Vec<Vec<u8>>;
@@ -66,21 +67,22 @@ pub(crate) async fn run_commands(
     route: Route<'_>,
     credentials: &Credentials,
     commands: &[Command],
+    reservation: &Reservation,
 ) -> Result<Vec<Reply>, ClientError> {
     match route {
-        Route::Local(stream) => exchange(stream, None, credentials, commands).await,
+        Route::Local(stream) => exchange(stream, None, credentials, commands, reservation).await,
         Route::Remote(member, tls) => {
             let connected = timeout(CONNECT_TIMEOUT, Tcp.connect(&member.to_string())).await;
             let stream = connected.map_err(io::Error::from)??;
             let Some(tls) = tls else {
-                return exchange(stream, Some(member), credentials, commands).await;
+                return exchange(stream, Some(member), credentials, commands, reservation).await;
             };
             let name =
                 ServerName::try_from(member.address().host.clone()).map_err(io::Error::other)?;
             let stream = Box::new(TlsConnector::from(tls.client).connect(name, stream).await?);
             // Without `AUTH`, `tls-auth-clients-user` would select the user of this node's certificate.
             let login = credentials.clone().or_else(|| Some(("default".to_owned(), String::new())));
-            exchange(stream, Some(member), &login, commands).await
+            exchange(stream, Some(member), &login, commands, reservation).await
         }
     }
 }
@@ -90,12 +92,15 @@ async fn exchange(
     expected: Option<&Endpoint>,
     credentials: &Credentials,
     commands: &[Command],
+    reservation: &Reservation,
 ) -> Result<Vec<Reply>, ClientError> {
     let mut hello = vec!["HELLO", "3"];
     if let Some((user, password)) = credentials {
         hello.extend(["AUTH", user, password]);
     }
     hello.extend(["SETNAME", DASHBOARD_CLIENT_NAME]);
+    let (inner, writer) = tokio::io::split(stream);
+    let stream = tokio::io::join(ReplyReader { inner, reservation }, writer);
     let mut connection = Connection::new(stream, REPLIES_BYTES_MAX);
     if let Reply::Error(text) = connection.query(&hello).await? {
         return Err(ClientError::Rejected(text));
@@ -112,6 +117,8 @@ async fn exchange(
     let mut replies = Vec::new();
     for part in commands.split_inclusive(|command| connection_state::is_changed_by(command)) {
         let mut requests = Vec::new();
+        let bytes: usize = part.iter().flatten().map(|arg| arg.len() + 16).sum();
+        reservation.grow(2 * bytes).map_err(io::Error::other)?;
         for command in part {
             encode_command(&mut requests, command.iter().map(Vec::as_slice));
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::{Bytes, Incoming};
+use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::header::{
     AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY,
     WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
@@ -21,13 +21,13 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quoris_diagnostics::health::{Exclusions, NotReady};
 use quoris_env::{Tcp, Transport as _};
-use quoris_gateway::AdminTls;
+use quoris_gateway::{AdminTls, RelayedPeer, Security};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::api::{Api, ApiResponse, TokenSource, error_response};
+use crate::api::{Api, ApiResponse, Caller, TokenSource, error_response};
 use crate::connections::{Connection, Connections};
 use crate::node_registry::{Denied, NodeRegistry, NodeStatus, Requester};
 use crate::{assets, csrf, exposition};
@@ -125,13 +125,19 @@ async fn serve_connection(
     connection: &Connection,
     state: &AppState,
 ) {
+    let relayed = |security| RelayedPeer { address: peer, security };
     let Some(initial_tls) = &state.initial_tls else {
-        return serve_request(stream, peer, connection, state).await;
+        return serve_request(stream, relayed(Security::Plaintext), connection, state).await;
     };
     let tls = state.registry.tls().unwrap_or_else(|| initial_tls.clone());
     let handshake = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls.server).accept(stream));
     match handshake.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok(stream) => serve_request(Box::new(stream), peer, connection, state).await,
+        Ok(stream) => {
+            // The handshake has verified it.
+            let has_certificate = stream.get_ref().1.peer_certificates().is_some();
+            let security = if has_certificate { Security::MutualTls } else { Security::Tls };
+            serve_request(Box::new(stream), relayed(security), connection, state).await;
+        }
         Err(error) => tracing::debug!(%peer, %error, "admin TLS handshake failed"),
     }
 }
@@ -139,7 +145,7 @@ async fn serve_connection(
 /// Serves one request. Without keep-alive, no peer can hold a connection beyond the timeouts.
 async fn serve_request(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    peer: SocketAddr,
+    peer: RelayedPeer,
     connection: &Connection,
     state: &AppState,
 ) {
@@ -153,13 +159,13 @@ async fn serve_request(
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = serving.await {
-        tracing::debug!(%peer, %error, "admin connection failed");
+        tracing::debug!(peer = %peer.address, %error, "admin connection failed");
     }
 }
 
 async fn route_request(
     request: Request<Incoming>,
-    peer: SocketAddr,
+    peer: RelayedPeer,
     connection: &Connection,
     state: &AppState,
 ) -> HttpResponse {
@@ -167,7 +173,14 @@ async fn route_request(
     let hung_disks = state.registry.hung_disks();
     match request.uri().path() {
         path if path.starts_with("/api/") && request.method() == Method::POST => {
-            let (status, json) = handle_api_request(request, peer, connection, &state.api).await;
+            let (status, json) = match state.api.admit(peer).await {
+                Ok(caller) => {
+                    let (status, json) =
+                        handle_api_request(request, &caller, connection, &state.api).await;
+                    (status, caller.reservation.into_body(json))
+                }
+                Err((status, json)) => (status, json.into()),
+            };
             build_response(status, "application/json", json)
         }
         _ if !is_get => text_response(StatusCode::METHOD_NOT_ALLOWED, "method not allowed\n"),
@@ -177,7 +190,11 @@ async fn route_request(
         "/metrics" => {
             let credentials = basic_auth_credentials(&request);
             let host = csrf::dns_name(request.headers()).map(str::to_owned);
-            handle_metrics(&state.registry, &Requester { peer: peer.ip(), host, credentials }).await
+            handle_metrics(
+                &state.registry,
+                &Requester { peer: peer.address.ip(), host, credentials },
+            )
+            .await
         }
         "/healthz" | "/readyz" | "/readyz/standalone" if !hung_disks.is_empty() => {
             readiness_response(hung_disks)
@@ -200,7 +217,7 @@ async fn route_request(
 /// Handles a `POST` to `/api/…`.
 async fn handle_api_request(
     request: Request<Incoming>,
-    peer: SocketAddr,
+    caller: &Caller,
     connection: &Connection,
     api: &Arc<Api>,
 ) -> ApiResponse {
@@ -219,6 +236,10 @@ async fn handle_api_request(
         connection.mark_authenticated().await;
         body_bytes_max = BODY_BYTES_MAX;
     }
+    let announced_bytes = body.size_hint().exact().map_or(usize::MAX, |bytes| bytes as usize);
+    if let Err(error) = caller.reservation.grow(2 * announced_bytes.min(body_bytes_max)) {
+        return error_response(StatusCode::SERVICE_UNAVAILABLE, &error.to_string());
+    }
     let body = timeout(BODY_TIMEOUT, Limited::new(body, body_bytes_max).collect()).await;
     let Ok(Ok(body)) = body else {
         return error_response(
@@ -228,10 +249,10 @@ async fn handle_api_request(
     };
     let body = body.to_bytes();
     match head.uri.path() {
-        "/api/login" => api.login(&body, peer, host).await,
+        "/api/login" => api.login(&body, caller, host).await,
         "/api/logout" => api.logout(session),
-        "/api/run" => api.run(session, &body, peer).await,
-        "/api/status" => api.cluster_status(session, peer).await,
+        "/api/run" => api.run(session, &body, caller).await,
+        "/api/status" => api.cluster_status(session, caller).await,
         "/api/directives" => api.directives(session),
         _ => error_response(StatusCode::NOT_FOUND, "not found"),
     }

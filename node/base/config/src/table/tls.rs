@@ -41,8 +41,8 @@ const DIRECTIVES: &[Directive] = &[
     flag(
         "admin-tls",
         false,
-        "Serve HTTPS instead of HTTP on `admin-port`, with `tls-cert-file`. Client certificates \
-         are not requested.",
+        "Serve HTTPS instead of HTTP on `admin-port`, with `tls-cert-file`. Only the dashboard \
+         needs a client certificate, and only if all client ports do.",
     )
     .immutable()
     .node_local(),

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::{AbortHandle, Abortable};
+use quoris_config::{Config, TlsClientAuth};
 use quoris_engine::CommandError;
 use quoris_env::Transport;
 use quoris_forwarding::gateway::Client;
@@ -15,7 +16,9 @@ use tokio::time::Instant;
 
 use super::serve;
 use crate::gateway::Gateway;
-use crate::net::socket::{ListenerKind, Socket, descriptor, keep_alive, local_address, port_of};
+use crate::net::socket::{
+    ListenerKind, RelayedPeer, Security, Socket, descriptor, keep_alive, local_address, port_of,
+};
 use crate::registry::node_error;
 use crate::session::unauthenticated::{CloseHandle, UnauthenticatedGuard};
 use crate::session::{Endpoint, Origin, Session};
@@ -136,11 +139,41 @@ impl<T: Transport> Acceptor<T> {
 }
 
 impl Gateway {
-    /// Serves an in-memory connection that another part of the process relays for a client at
-    /// `peer`.
-    pub fn serve_in_memory(self: &Rc<Self>, stream: DuplexStream, peer: SocketAddr) {
-        serve_local(self, stream, peer, -1, ListenerKind::Cluster);
+    /// Admits a client of the admin port if it could also connect to a TCP port that serves data. Its
+    /// password is checked like any other.
+    ///
+    /// # Errors
+    /// A `DENIED` error that says how to connect.
+    pub fn admit_relayed(&self, peer: RelayedPeer) -> Result<(), CommandError> {
+        let (config, ports) = (self.config.borrow(), self.ports.get());
+        let has_plain = has_tcp_port(&config) && ports.plain != 0;
+        if !has_plain && ports.standalone == 0 && ports.replica == 0 {
+            let needs_certificate = config.tls_auth_clients() == TlsClientAuth::Required;
+            if [ports.tls, ports.standalone_tls, ports.replica_tls] == [0; 3] {
+                return Err(node_error::NO_TCP_PORT);
+            } else if needs_certificate && peer.security < Security::MutualTls {
+                return Err(node_error::CERTIFICATE_REQUIRED);
+            } else if peer.security < Security::Tls {
+                return Err(node_error::TLS_REQUIRED);
+            }
+        }
+        let is_denied = self.acl.protected_mode_denies(peer.address.ip());
+        if is_denied { Err(node_error::PROTECTED) } else { Ok(()) }
     }
+
+    /// Serves an in-memory connection that another part of the process relays for `peer`.
+    pub fn serve_in_memory(self: &Rc<Self>, stream: DuplexStream, peer: RelayedPeer) {
+        match self.admit_relayed(peer) {
+            Ok(()) => serve_local(self, stream, peer.address, -1, ListenerKind::Cluster),
+            Err(error) => reject(self, stream, error),
+        }
+    }
+}
+
+/// Whether the plain port accepts clients. As in Redis, `port 0` with a Unix socket means no TCP. The
+/// free port then only identifies the node.
+pub(super) fn has_tcp_port(config: &Config) -> bool {
+    config.port() != 0 || config.unixsocket().is_none()
 }
 
 /// Serves a connection that does not use TCP.

@@ -10,7 +10,7 @@ use futures::future::LocalBoxFuture;
 use quoris_env::Transport;
 use tokio::task::JoinSet;
 
-use super::accept::listen;
+use super::accept::{has_tcp_port, listen};
 use crate::gateway::Gateway;
 use crate::net::socket::{ListenerKind, Ports};
 
@@ -68,9 +68,7 @@ impl Listeners {
     /// Starts accepting connections on `listeners`.
     pub fn accept(&self, gateway: &Rc<Gateway>, listeners: Vec<Listener>) {
         let mut accept_tasks = self.accept_tasks.borrow_mut();
-        let config = gateway.config.borrow();
-        // As in Redis, this combination means no TCP. The free port then only identifies the node.
-        let has_port = config.port() != 0 || config.unixsocket().is_none();
+        let has_port = has_tcp_port(&gateway.config.borrow());
         for listener in listeners.into_iter().filter(|it| has_port || it.directive != "port") {
             accept_tasks.spawn_local((listener.accept)(Rc::clone(gateway)));
         }

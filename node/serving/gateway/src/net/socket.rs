@@ -63,6 +63,22 @@ pub struct Ports {
     pub replica_tls: u16,
 }
 
+/// What protects a connection, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Security {
+    Plaintext,
+    Tls,
+    /// TLS with a verified client certificate.
+    MutualTls,
+}
+
+/// A client whose connection another part of the process has accepted.
+#[derive(Clone, Copy, Debug)]
+pub struct RelayedPeer {
+    pub address: SocketAddr,
+    pub security: Security,
+}
+
 /// The kind of client that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ListenerKind {

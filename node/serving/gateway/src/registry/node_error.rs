@@ -66,6 +66,10 @@ errors! {
     CLUSTER_DISABLED = "ERR This instance has cluster support disabled";
     /// A non-loopback connection in protected mode.
     PROTECTED = "DENIED Quoris is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Quoris you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Quoris from the same host the server is running, however MAKE SURE Quoris is not publicly accessible from internet if you do so. 2) Disable the protected mode by editing the configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.";
+    /// The admin port would admit a client that no client port does.
+    NO_TCP_PORT = "DENIED this node accepts clients only on its Unix socket: set port or tls-port to use the dashboard";
+    TLS_REQUIRED = "DENIED this node accepts only TLS clients: set admin-tls yes to use the dashboard";
+    CERTIFICATE_REQUIRED = "DENIED this node accepts only clients with a certificate (tls-auth-clients): set admin-tls yes, and install a client certificate in the browser";
     /// A command that needs the data while the node is still loading it.
     LOADING = "LOADING Redis is loading the dataset in memory";
     /// `SAVE` and `BGSAVE` while a snapshot is taken.

@@ -173,7 +173,11 @@ impl Credentials {
     }
 
     pub(super) fn admin_tls(&self, config: &Config) -> Result<AdminTls, TlsError> {
-        let server = self.server_config(config, TlsClientAuth::None)?;
+        let client_auth = match config.tls_auth_clients() {
+            TlsClientAuth::Required => TlsClientAuth::Optional,
+            TlsClientAuth::Optional | TlsClientAuth::None => TlsClientAuth::None,
+        };
+        let server = self.server_config(config, client_auth)?;
         let mut roots = RootCertStore::empty();
         for file in &self.ca_files {
             roots.add_parsable_certificates(file.certificates().unwrap_or_default());

@@ -44,7 +44,7 @@ pub struct Tls {
 /// The node's certificate as the admin port uses it.
 #[derive(Clone)]
 pub struct AdminTls {
-    /// Requests no client certificate, because health probes cannot present one.
+    /// A client certificate is optional, because health probes cannot present one.
     pub server: Arc<ServerConfig>,
     /// For the dashboard's connections to other nodes.
     pub client: Arc<ClientConfig>,
