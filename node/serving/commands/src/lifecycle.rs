@@ -160,6 +160,7 @@ impl Server {
                 shard_settings_changed: Notify::new(),
                 listeners,
                 dial,
+                archive_watermarks: tokio::sync::Mutex::default(),
                 defrag: Defrag::default(),
                 peer_reports: PeerReports::default(),
                 handlers,

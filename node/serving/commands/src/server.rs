@@ -13,7 +13,7 @@ use quoris_interop::Dial;
 use quoris_interop::psync::Psync;
 use quoris_interop::upstream::Upstream;
 use quoris_shard::{Service, Shard};
-use quoris_storage::{Disk, Meta};
+use quoris_storage::{ArchiveWatermark, Disk, Meta};
 use tokio::sync::{Notify, watch};
 
 use crate::configured_settings::ConfiguredSettings;
@@ -45,6 +45,8 @@ pub struct Server {
     /// Opens outbound client connections, for example for `MIGRATE`.
     pub(crate) dial: Dial,
     pub(crate) saves: Saves,
+    /// Locked while they are written, so that an earlier write cannot replace a later one.
+    pub(crate) archive_watermarks: tokio::sync::Mutex<Vec<ArchiveWatermark>>,
     pub(crate) psync: Rc<Psync>,
     pub(crate) upstream: Rc<Upstream>,
     pub(crate) defrag: Defrag,

@@ -42,9 +42,9 @@ pub(crate) async fn run(server: Rc<Server>) {
 }
 
 async fn write_watermarks(server: &Server) {
-    let (mut watermarks, mut was_failing) = (Vec::new(), false);
+    let mut was_failing = false;
     loop {
-        let result = server.advance_watermark(&mut watermarks).await;
+        let result = server.advance_watermark().await;
         if let Err(error) = &result
             && !was_failing
         {
@@ -98,7 +98,7 @@ impl Server {
         let Some(group) = self.shard.try_group().map(|group| group.clone()) else { return };
         if group.archive_status().is_some() && self.is_in_use() {
             let _ = timeout(STEP_TIMEOUT, group.flush_archive()).await;
-            let _ = timeout(STEP_TIMEOUT, self.advance_watermark(&mut Vec::new())).await;
+            let _ = timeout(STEP_TIMEOUT, self.advance_watermark()).await;
             let _ = timeout(STEP_TIMEOUT, group.flush_archive()).await;
         }
     }
@@ -123,12 +123,9 @@ impl Server {
         group.status().applied.map(|applied| applied.index)
     }
 
-    /// Adds a watermark for the current time to `watermarks` and writes them, if this node is the
-    /// leader.
-    async fn advance_watermark(
-        &self,
-        watermarks: &mut Vec<ArchiveWatermark>,
-    ) -> std::io::Result<()> {
+    /// Adds a watermark for the current time and writes the watermarks, if this node is the leader.
+    async fn advance_watermark(&self) -> std::io::Result<()> {
+        let mut watermarks = self.archive_watermarks.lock().await;
         let (group, time_ms) = (self.shard.group(), self.gateway.service.now_ms());
         if !self.is_in_use() {
             return Ok(());
