@@ -187,6 +187,40 @@ fn a_transaction_that_exceeds_the_process_limit_writes_nothing() {
     }
 }
 
+/// The scripts and transactions that exceed the limit of a single node, with a write on another shard.
+#[test]
+fn writes_across_shards_whose_size_is_unpredictable_are_kept_on_all_shards_or_none() {
+    let cluster = start_on_small_machines(3);
+    let members = (0..100).map(|n| format!("ZADD {{b}}source {n} {n}{}", "x".repeat(30_000)));
+    assert_eq!(oom_count(&pipeline(&cluster.nodes[cluster.leader_of("b")], members)), 0);
+    let transaction = |write: &str| {
+        let writes: Vec<_> = (0..100).map(|n| write.replace("<n>", &n.to_string())).collect();
+        format!("MULTI; INCR {{a}}count; {}; EXEC", writes.join("; "))
+    };
+    let script = |write: &str| {
+        let keys: String = (0..100).map(|n| format!(" {{b}}new{n}")).collect();
+        format!(
+            "EVAL \"redis.call('INCR', KEYS[1]) for n = 2, 101 do {write} end\" 101 {{a}}count{keys}"
+        )
+    };
+    for request in [
+        transaction("ZRANGESTORE {b}new<n> {b}source 0 -1"),
+        transaction("SETRANGE {b}new<n> 2000000 x"),
+        transaction("COPY {b}source {b}new<n>"),
+        script("redis.call('SET', KEYS[n], ('x'):rep(2e6))"),
+        script("redis.call('SETRANGE', KEYS[n], 2e6, 'x')"),
+    ] {
+        for gateway in ["a", "b", "c"].map(|tag| cluster.leader_of(tag)) {
+            let client = &mut super::shards::connect(&cluster, gateway);
+            let replies = client.call(&request);
+            let outcome = replies.rsplit("QUEUED; ").next().unwrap();
+            println!("{request:.70} on {gateway}: {outcome:.200}");
+            assert_eq!(client.call("EXISTS {a}count {b}new0 {b}new99"), "0", "{request:.70}");
+        }
+    }
+    cluster.nodes.iter().for_each(assert_peak_is_within_limit);
+}
+
 #[test]
 fn a_reply_that_is_too_large_fails_only_its_command_across_shards() {
     let cluster = start_on_small_machines(3);
