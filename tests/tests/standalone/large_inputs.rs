@@ -190,6 +190,44 @@ fn full_nodes_survive_what_a_larger_node_admits() {
     nodes.check(&[1], 44 * MB);
 }
 
+/// Puts a string that is not UTF-8 at each position of each command.
+#[test]
+fn errors_quote_only_the_start_of_an_argument() {
+    let node = Node::start(&["--persistence", "none"]);
+    let table = query(node.address(), "COMMAND").unwrap();
+    let commands = table.as_slice().unwrap().iter().flat_map(|command| {
+        let subcommands = command.as_slice().unwrap().last().and_then(Reply::as_slice);
+        std::iter::once(command).chain(subcommands.unwrap_or_default())
+    });
+    let disruptive = ["shutdown", "replicaof", "slaveof", "psync", "sync", "replconf", "debug"];
+    let (large, mut failures, mut error_count) = (vec![0xff; 20_000], Vec::new(), 0);
+    for command in commands {
+        let [name, arity, flags, ..] = command.as_slice().unwrap() else { panic!("{command:?}") };
+        let (name, arity) = (text(name), arity.as_integer().unwrap());
+        if describe(flags).contains("blocking") || disruptive.contains(&name.as_str()) {
+            continue;
+        }
+        let (words, shortest) = (name.split('|').count(), arity.unsigned_abs() as usize);
+        let lengths = shortest..=shortest + if arity < 0 { 2 } else { 0 };
+        for (len, position) in lengths.flat_map(|len| (words..len).map(move |at| (len, at))) {
+            let filler = std::iter::repeat("1");
+            let mut args: Vec<_> =
+                name.split('|').chain(filler).take(len).map(str::as_bytes).collect();
+            args[position] = &large;
+            let (mut request, mut conn) =
+                (Vec::new(), RespConnection::connect(node.address()).unwrap());
+            encode_command(&mut request, args.into_iter());
+            conn.send(&request).unwrap();
+            let reply = conn.reply().unwrap_or_else(|error| panic!("{name}: {error}"));
+            error_count += usize::from(reply.as_error().is_some());
+            if reply.as_error().is_some_and(|error| error.len() > large.len() / 2) {
+                failures.push(format!("{name} with {len} arguments, at {position}"));
+            }
+        }
+    }
+    assert!(failures.is_empty() && error_count > 500, "{error_count} errors: {failures:#?}");
+}
+
 #[test]
 fn monitor_is_closed_if_its_line_does_not_fit() {
     let nodes = Nodes::start();

@@ -95,6 +95,7 @@ fn check_statistics(cluster: &Cluster) {
     clients[0].call("MULTI; INCR a; PUBLISH news hello; EXEC");
     let line = std::iter::repeat_with(|| monitor.read(1)).find(|it| it.contains("news")).unwrap();
     assert!(line.ends_with(r#"] "PUBLISH" "news" "hello""#), "{line}");
+    assert!(clients[0].call("MULTI; INCR a; MEMORY HELP; EXEC").contains("MALLOC-STATS"));
 }
 
 fn check_logs(cluster: &Cluster) {

@@ -142,7 +142,7 @@ impl Config {
     ) -> Result<Vec<usize>, SetError> {
         let mut indexes = Vec::with_capacity(pairs.len());
         for (name, _) in pairs {
-            let name = String::from_utf8_lossy(name).into_owned();
+            let name = quoris_resp::excerpt(name).into_owned();
             let Some(index) = table::find_index(&name) else { return Err(SetError::Unknown(name)) };
             let reason = match DIRECTIVES[index].mutability {
                 Mutability::Immutable => "can't set immutable config",

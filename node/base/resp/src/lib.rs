@@ -28,6 +28,7 @@
 extern crate alloc;
 
 pub mod encoded;
+mod excerpt;
 pub mod glob;
 mod number;
 mod reply;
@@ -35,6 +36,7 @@ mod request;
 mod split_args;
 mod writer;
 
+pub use excerpt::excerpt;
 pub use number::{format_double, parse_double, parse_i64};
 pub use reply::{DEPTH_MAX as REPLY_DEPTH_MAX, Reply, ReplyError, ReplyScanner, split_reply};
 pub use request::{Limits, Parsed, ProtocolError, RequestParser, Span, encode_command};

@@ -158,7 +158,7 @@ fn log(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
             break;
         }
     }
-    let message = String::from_utf8_lossy(&message);
+    let message = quoris_resp::excerpt(&message);
     match level {
         0 | 1 => tracing::debug!("script: {message}"),
         2 => tracing::info!("script: {message}"),

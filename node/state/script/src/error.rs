@@ -53,8 +53,10 @@ fn message_of(value: &Value<'_>) -> String {
     }
 }
 
+/// Applications pass documents in errors, so valid text is not shortened.
 fn c_string(text: &[u8]) -> String {
-    String::from_utf8_lossy(until_nul(text)).into_owned()
+    let text = until_nul(text);
+    str::from_utf8(text).map_or_else(|_| quoris_resp::excerpt(text).into_owned(), str::to_owned)
 }
 
 impl ScriptError {

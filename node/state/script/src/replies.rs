@@ -71,7 +71,7 @@ impl ReplyEncoder<'_, '_> {
     fn write_table(&mut self, table: &Table<'_>, depth: usize) -> ConversionResult {
         if let Some(text) = table.string(Field::Err).map(until_nul) {
             self.write_line(b'-', text);
-            self.context.on_error_reply(&String::from_utf8_lossy(text), is_from_command(table));
+            self.context.on_error_reply(&quoris_resp::excerpt(text), is_from_command(table));
         } else if let Some(text) = table.string(Field::Ok).map(until_nul) {
             self.write_line(b'+', text);
         } else if let Some(double) = table.field(Field::Double, Value::as_number) {

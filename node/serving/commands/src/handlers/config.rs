@@ -126,7 +126,7 @@ fn get(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     if cx.session.in_exec.get() {
         cx.server.shard.sync_committed_settings();
     }
-    let patterns: Vec<_> = args.from(2).map(String::from_utf8_lossy).collect();
+    let patterns: Vec<_> = args.from(2).map(quoris_resp::excerpt).collect();
     let mut directives = cx.gateway.config.borrow().get(patterns.iter().map(AsRef::as_ref));
     if cx.gateway.acl.is_unconfirmed(cx.session) && !cx.gateway.cluster.view.is_single_node() {
         directives

@@ -88,7 +88,7 @@ fn parse_options(args: Args<'_>) -> Result<Options<'_>> {
                 options.name = Some(name);
             }
             _ => {
-                let option = String::from_utf8_lossy(parser.previous());
+                let option = quoris_resp::excerpt(parser.previous());
                 let text = format!("ERR Syntax error in HELLO option '{option}'");
                 return Err(CommandError::text(text));
             }

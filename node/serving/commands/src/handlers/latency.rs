@@ -124,7 +124,7 @@ fn graph(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
 }
 
 fn no_samples(event: &[u8]) -> String {
-    format!("ERR No samples available for event '{}'", String::from_utf8_lossy(event))
+    format!("ERR No samples available for event '{}'", quoris_resp::excerpt(event))
 }
 
 fn history(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {

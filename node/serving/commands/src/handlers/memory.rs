@@ -36,11 +36,10 @@ const DOCTOR: NodeCommand = NodeCommand::infallible(
 );
 
 /// MEMORY HELP
-const HELP: NodeCommand = NodeCommand::new(
-    Scope::Connection,
-    help::spec("4.0.0").traits(Traits::OBSERVES_DATA),
-    |_, _, reply| help::write_help(reply, "MEMORY", HELP_LINES),
-);
+const HELP: NodeCommand =
+    NodeCommand::new(Scope::Connection, help::spec("4.0.0"), |_, _, reply| {
+        help::write_help(reply, "MEMORY", HELP_LINES)
+    });
 
 /// MEMORY MALLOC-STATS
 const MALLOC_STATS: NodeCommand = NodeCommand::infallible(

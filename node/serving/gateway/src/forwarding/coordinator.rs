@@ -95,7 +95,7 @@ fn record(gateway: &Gateway, session: &Session, request: &Request, outcome: &Out
             let replies = std::iter::successors(first, |it| split_reply(it.1));
             for (error, _) in replies.filter(|it| is_error(it.0)) {
                 let code = error[1..].split(u8::is_ascii_whitespace).next().unwrap_or_default();
-                gateway.stats.record_script_error(&String::from_utf8_lossy(code));
+                gateway.stats.record_script_error(&quoris_resp::excerpt(code));
             }
         }
         Outcome::Blocked(_) => {}

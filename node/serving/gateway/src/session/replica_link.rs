@@ -87,7 +87,7 @@ impl ReplicaLink {
                     self.port = port.unwrap_or(0);
                 }
                 b"ip-address" => {
-                    self.address = Some(String::from_utf8_lossy(value).into_owned());
+                    self.address = Some(quoris_resp::excerpt(value).into_owned());
                 }
                 b"rdb-only" => self.rdb_only = value == b"1",
                 _ => {}

@@ -76,7 +76,7 @@ pub enum RuleError {
 impl RuleError {
     /// Formats the error as `ACL SETUSER` or `ACL SETROLE` reports it.
     pub fn explain(&self, kind: PrincipalKind) -> String {
-        let lossy = |rule: &[u8]| String::from_utf8_lossy(rule).into_owned();
+        let lossy = |rule: &[u8]| quoris_resp::excerpt(rule).into_owned();
         match self {
             Self::Rule(rule, cause) => {
                 let kind = kind.keyword().to_ascii_uppercase();

@@ -66,7 +66,7 @@ impl MigrateArgs {
 }
 
 fn address(host: &[u8], port: &[u8]) -> String {
-    let (host, port) = (String::from_utf8_lossy(host), String::from_utf8_lossy(port));
+    let (host, port) = (quoris_resp::excerpt(host), quoris_resp::excerpt(port));
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 

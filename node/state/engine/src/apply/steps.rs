@@ -132,6 +132,6 @@ impl EntryApplier<'_> {
 /// Describes a failed command by its first two arguments, normally its name and key.
 #[cold]
 fn describe_failure(args: &Args<'_>, error: &CommandError) -> String {
-    let arg = |index| String::from_utf8_lossy(args.try_get(index).unwrap_or_default());
+    let arg = |index| quoris_resp::excerpt(args.try_get(index).unwrap_or_default());
     alloc::format!("{:.64} {:.64} failed: {}", arg(0), arg(1), error.as_str())
 }

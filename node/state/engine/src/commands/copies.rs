@@ -7,7 +7,6 @@
 //!
 //! The copy of a missing key is empty.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use quoris_resp::Writer;
@@ -89,7 +88,7 @@ fn store(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     cx.record_change(&key, EventClass::Generic, "restore");
     for (letter, name) in args.from(3).filter(|_| notifies).filter_map(<[u8]>::split_first) {
         let class = EventClass::from_letter(char::from(*letter));
-        let event = String::from_utf8_lossy(name).into_owned().into();
+        let event = quoris_resp::excerpt(name).into_owned().into();
         cx.effects.list.push(Effect::Notify { class, event, db: cx.db, key: key.bytes.to_vec() });
     }
     reply.ok();

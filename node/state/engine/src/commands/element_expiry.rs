@@ -6,7 +6,6 @@
 //! except in a [replay](crate::REPLAY), where the cutoff is 0 so that nothing expires.
 
 use alloc::format;
-use alloc::string::String;
 use core::ops::Range;
 
 use quoris_resp::Writer;
@@ -121,7 +120,7 @@ pub fn element_range(
 
 /// Returns the `ERR unknown argument` reply.
 pub fn unknown_argument(arg: &[u8]) -> CommandError {
-    CommandError::text(format!("ERR unknown argument: {}", String::from_utf8_lossy(arg)))
+    CommandError::text(format!("ERR unknown argument: {}", quoris_resp::excerpt(arg)))
 }
 
 /// Parses an expiration time into Unix milliseconds. A relative time is added to `base_ms`. The

@@ -63,7 +63,7 @@ fn change_settings(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>)
 
 fn set_by_name(settings: &mut Settings, name: &[u8], value: &[u8]) -> Result {
     let invalid = || {
-        let name = alloc::string::String::from_utf8_lossy(name);
+        let name = quoris_resp::excerpt(name);
         CommandError::text(format!("ERR unknown replicated setting '{name}' or invalid value"))
     };
     let name = core::str::from_utf8(name).map_err(|_| invalid())?;

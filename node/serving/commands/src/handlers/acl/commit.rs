@@ -142,7 +142,7 @@ async fn propose(shard: &Shard, change: &Change, deadline: Instant) -> Result<Pr
                 // The rejection may arrive before the conflicting change has been applied locally.
                 let applied =
                     wait_for_version(cluster, *version, Instant::now() + CONFLICT_WAIT).await;
-                let reason = String::from_utf8_lossy(&reason);
+                let reason = quoris_resp::excerpt(&reason);
                 if applied.is_ok() || ReplyCode::of(&reason) == Some(ReplyCode::UserVersionConflict)
                 {
                     return Ok(ProposalResult::Conflict);

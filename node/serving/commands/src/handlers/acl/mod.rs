@@ -139,7 +139,7 @@ fn cat(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 
 /// `ERR Unknown category 'x'`
 fn unknown_name_error(message: &str, name: &[u8]) -> CommandError {
-    CommandError::text(format!("ERR {message} '{}'", String::from_utf8_lossy(name)))
+    CommandError::text(format!("ERR {message} '{}'", quoris_resp::excerpt(name)))
 }
 
 fn genpass(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

@@ -109,7 +109,7 @@ fn list(cx: &NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) {
 
 fn dryrun(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let not_found = |kind: &str, name: &[u8]| {
-        let name = String::from_utf8_lossy(name);
+        let name = quoris_resp::excerpt(name);
         CommandError::text(format!("ERR {kind} '{name}' not found"))
     };
     let user = cx.gateway.acl.get(&args[2]).ok_or_else(|| not_found("User", &args[2]))?;

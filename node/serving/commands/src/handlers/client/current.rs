@@ -161,7 +161,7 @@ fn setinfo(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         b"lib-ver" => ("lib-ver", &cx.session.labels.library_version),
         b"traceparent" => return set_trace_parent(cx, &args[3], reply),
         _ => {
-            let option = String::from_utf8_lossy(&args[2]);
+            let option = quoris_resp::excerpt(&args[2]);
             return Err(CommandError::text(format!("ERR Unrecognized option '{option}'")));
         }
     };

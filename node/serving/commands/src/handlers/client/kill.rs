@@ -145,7 +145,7 @@ impl Filter {
 }
 
 fn no_such_user(name: &[u8]) -> CommandError {
-    let name = String::from_utf8_lossy(name);
+    let name = quoris_resp::excerpt(name);
     CommandError::text(format!("ERR No such user '{name}'"))
 }
 

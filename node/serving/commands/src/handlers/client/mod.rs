@@ -149,7 +149,7 @@ impl ClientType {
             b"slave" | b"replica" => Ok(ClientType::Replica),
             b"pubsub" => Ok(ClientType::PubSub),
             _ => {
-                let name = String::from_utf8_lossy(name);
+                let name = quoris_resp::excerpt(name);
                 Err(CommandError::text(format!("ERR Unknown client type '{name}'")))
             }
         }

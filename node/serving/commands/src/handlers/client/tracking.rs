@@ -184,7 +184,7 @@ fn overlap(left: &[u8], right: &[u8]) -> bool {
 /// Rejects overlapping prefixes, which would invalidate a key twice.
 fn check_prefixes(prefixes: &[Vec<u8>], current: Option<&ClientTracking>) -> Result {
     let overlap_error = |first_prefix: &[u8], description: &str, other: &[u8]| {
-        let [first_prefix, other] = [first_prefix, other].map(String::from_utf8_lossy);
+        let [first_prefix, other] = [first_prefix, other].map(quoris_resp::excerpt);
         Err(CommandError::text(format!(
             "ERR Prefix '{first_prefix}' overlaps with {description} '{other}'. Prefixes for a single client must not overlap."
         )))

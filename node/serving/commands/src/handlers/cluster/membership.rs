@@ -131,7 +131,7 @@ pub(super) const CLAIM: NodeCommand = NodeCommand::new(
 .requirement(Requirement::Repair);
 
 fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let id = String::from_utf8_lossy(&args[2]).parse();
+    let id = quoris_resp::excerpt(&args[2]).parse();
     let id = id.map_err(|error| failure(format!("Invalid cluster: {error}")))?;
     if args.try_get(4) != Some(cx.server.identity.node_id.as_bytes()) {
         require_cluster(cx)?.membership.record_claim(id).map_err(failure)?;
@@ -153,7 +153,7 @@ pub(super) const SUCCESSOR: NodeCommand = NodeCommand::new(
 fn successor(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
     let parse_node_id = |index: usize| {
-        let id = String::from_utf8_lossy(&args[index]).parse::<NodeId>();
+        let id = quoris_resp::excerpt(&args[index]).parse::<NodeId>();
         id.map_err(|error| failure(format!("Invalid node: {error}")))
     };
     let (node, successor) = (parse_node_id(2)?, parse_node_id(3)?);
@@ -241,7 +241,7 @@ fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
 }
 
 fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
-    let text = |index: usize| String::from_utf8_lossy(&args[index]).into_owned();
+    let text = |index: usize| quoris_resp::excerpt(&args[index]).into_owned();
     // The plain client port may be 0 for a node that only accepts TLS.
     let has_tls = args.find_keyword(6, "tlsport").is_some();
     let port = |index: usize| {
@@ -282,7 +282,7 @@ fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
 
 fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let text = |index: usize| String::from_utf8_lossy(&args[index]).into_owned();
+    let text = |index: usize| quoris_resp::excerpt(&args[index]).into_owned();
     let number = |index: usize| quoris_resp::parse_i64(&args[index]);
     let Some(port) = number(3) else {
         return Err(failure(format!("Invalid TCP base port specified: {}", text(3))));
@@ -365,7 +365,7 @@ fn cluster_version_in(info: &Reply) -> Option<u32> {
 
 fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let text = String::from_utf8_lossy(&args[2]).into_owned();
+    let text = quoris_resp::excerpt(&args[2]).into_owned();
     let id: NodeId = text.parse().map_err(|_| failure(MembershipError::Unknown(text)))?;
     if id == cluster.view.local_id() {
         return Err(CANNOT_FORGET_SELF);

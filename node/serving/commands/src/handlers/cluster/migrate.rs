@@ -138,7 +138,7 @@ fn migration(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     if args.len() != 5 || !args.is_keyword(3, "id") {
         return Err(error::SYNTAX);
     }
-    let text = String::from_utf8_lossy(&args[4]);
+    let text = quoris_resp::excerpt(&args[4]);
     let topology = cluster.view.topology();
     let known_id = text.parse().ok().filter(|id| topology.migration(*id).is_some());
     let id: JobId = known_id.ok_or_else(|| failure(format!("migration {text} is not known")))?;
@@ -215,7 +215,7 @@ pub(super) fn format_range(range: SlotRange) -> String {
 
 /// Returns the shard of the node whose ID is `arg`.
 fn shard_of(topology: &Topology, arg: &[u8]) -> Result<ShardId> {
-    let name = String::from_utf8_lossy(arg);
+    let name = quoris_resp::excerpt(arg);
     let id: NodeId = name.parse().map_err(|_| failure(format!("Invalid node name: {name}")))?;
     let node = topology.node(id);
     node.map(|node| node.shard).ok_or_else(|| failure(format!("Unknown node name: {name}")))

@@ -213,7 +213,7 @@ fn my_shard_id(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resu
 }
 
 fn replicas(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let node = String::from_utf8_lossy(&args[2]);
+    let node = quoris_resp::excerpt(&args[2]);
     let lines = require_cluster(cx)?
         .with_view(cx.session.endpoint.is_encrypted, |view| view.replicas(&node));
     let lines = lines.map_err(failure)?;
@@ -236,7 +236,7 @@ fn count_failure_reports(
     reply: &mut Writer<'_>,
 ) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let text = String::from_utf8_lossy(&args[2]);
+    let text = quoris_resp::excerpt(&args[2]);
     let id: Option<NodeId> =
         text.parse().ok().filter(|id| cluster.view.topology().node(*id).is_some());
     let id = id.ok_or_else(|| failure(format!("Unknown node {text}")))?;

@@ -117,11 +117,11 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         (b"protocol", 3) => protocol::write_sample(&args[2], reply)?,
         (b"loadaof", 2) | (b"reload", _) => reload(cx, args, reply)?,
         (b"log", 3) => {
-            tracing::warn!("DEBUG LOG: {}", String::from_utf8_lossy(&args[2]));
+            tracing::warn!("DEBUG LOG: {}", quoris_resp::excerpt(&args[2]));
             reply.ok();
         }
         (b"error", 3) => {
-            return Err(CommandError::text(String::from_utf8_lossy(&args[2]).into_owned()));
+            return Err(CommandError::text(quoris_resp::excerpt(&args[2]).into_owned()));
         }
         (b"set-active-expire", 3) => {
             cx.server.shard.set_active_expiry(is_on(&args[2]));

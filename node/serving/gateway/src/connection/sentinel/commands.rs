@@ -83,7 +83,7 @@ struct Client<'a> {
 }
 
 fn lowercase(arg: &[u8]) -> String {
-    String::from_utf8_lossy(arg).to_ascii_lowercase()
+    quoris_resp::excerpt(arg).to_ascii_lowercase()
 }
 
 impl Client<'_> {

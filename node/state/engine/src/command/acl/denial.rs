@@ -24,7 +24,7 @@ impl Denial {
         match self {
             Self::Command => format!(
                 "User {} has no permissions to run the '{}' command",
-                String::from_utf8_lossy(user),
+                quoris_resp::excerpt(user),
                 command.full_name()
             ),
             Self::Key(_) => "No permissions to access a key".to_owned(),
@@ -39,7 +39,7 @@ impl Denial {
             Self::Key(index) => (index, "key"),
             Self::Channel(index) => (index, "channel"),
         };
-        let [user, name] = [user, &args[index]].map(String::from_utf8_lossy);
+        let [user, name] = [user, &args[index]].map(quoris_resp::excerpt);
         format!("User {user} has no permissions to access the '{name}' {kind}")
     }
 }

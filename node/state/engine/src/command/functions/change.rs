@@ -91,7 +91,7 @@ impl<'a> Change<'a> {
     fn parse_load(args: &Args<'a>) -> Result<Self> {
         let last = args.len() - 1;
         if let Some(index) = (2..last).find(|index| !args.is_keyword(*index, "replace")) {
-            let option = String::from_utf8_lossy(&args[index]);
+            let option = quoris_resp::excerpt(&args[index]);
             return Err(CommandError::text(format!("ERR Unknown option given: {option}")));
         }
         Ok(Change::Load { source: args.get(last), replace: last > 2 })

@@ -72,7 +72,7 @@ impl<'a> LibraryHeader<'a> {
                     }
                 }
                 _ => {
-                    let token = String::from_utf8_lossy(token);
+                    let token = quoris_resp::excerpt(token);
                     let text = format!("ERR Invalid metadata value given: {token}");
                     return Err(CommandError::text(text));
                 }
@@ -122,7 +122,7 @@ fn check_engine(name: &[u8]) -> Result {
     if &*Keyword::new(name) == b"lua" {
         return Ok(());
     }
-    let name = String::from_utf8_lossy(name);
+    let name = quoris_resp::excerpt(name);
     Err(CommandError::text(format!("ERR Engine '{name}' not found")))
 }
 

@@ -3,7 +3,6 @@
 //! Source: <https://redis.io/docs/latest/develop/programmability/lua-api/#script_flags>.
 
 use alloc::format;
-use alloc::string::String;
 
 use crate::error::{CommandError, Result};
 
@@ -97,5 +96,5 @@ pub(super) fn parse(source: &[u8]) -> Result<(ScriptFlags, usize)> {
 }
 
 fn shebang_error(reason: &str, token: &[u8]) -> CommandError {
-    CommandError::text(format!("ERR {reason}: {}", String::from_utf8_lossy(token)))
+    CommandError::text(format!("ERR {reason}: {}", quoris_resp::excerpt(token)))
 }

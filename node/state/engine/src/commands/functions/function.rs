@@ -254,7 +254,7 @@ fn list(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
                 pattern = Some(parser.value().map_err(|_| NO_PATTERN)?)
             }
             _ => {
-                let arg = alloc::string::String::from_utf8_lossy(parser.previous());
+                let arg = quoris_resp::excerpt(parser.previous());
                 return Err(CommandError::text(alloc::format!("ERR Unknown argument {arg}")));
             }
         }

@@ -5,7 +5,6 @@
 //! it is parsed, and the options are validated even if the key does not exist.
 
 use alloc::format;
-use alloc::string::String;
 
 use super::arguments;
 use super::position::member_point;
@@ -166,6 +165,6 @@ impl Query {
 
 /// Builds the error with the command name as the client spelled it.
 fn exactly_one_error(args: &Args<'_>, alternatives: &str) -> CommandError {
-    let name = String::from_utf8_lossy(args.get(0));
+    let name = quoris_resp::excerpt(args.get(0));
     CommandError::text(format!("ERR exactly one of {alternatives} can be specified for {name}"))
 }

@@ -78,7 +78,7 @@ fn pfdebug(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
             reply.integer(i64::from(encoding == RegisterEncoding::Sparse));
         }
         _ => {
-            let subcommand = String::from_utf8_lossy(args.get(1));
+            let subcommand = quoris_resp::excerpt(args.get(1));
             return Err(CommandError::text(format!(
                 "ERR Unknown PFDEBUG subcommand '{subcommand}'"
             )));

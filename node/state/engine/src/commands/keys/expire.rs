@@ -1,7 +1,6 @@
 //! The `EXPIRE` family and `PERSIST`.
 
 use alloc::format;
-use alloc::string::String;
 
 use quoris_resp::Writer;
 
@@ -89,7 +88,7 @@ fn parse_conditions(args: &Args<'_>) -> Result<[Option<Condition>; 4]> {
     let mut conditions = [None; 4];
     for arg in args.from(3) {
         let Some(condition) = Condition::parse(arg) else {
-            let arg = String::from_utf8_lossy(arg);
+            let arg = quoris_resp::excerpt(arg);
             return Err(CommandError::text(format!("ERR Unsupported option {arg}")));
         };
         conditions[condition as usize] = Some(condition);

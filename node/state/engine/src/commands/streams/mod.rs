@@ -56,7 +56,7 @@ pub fn parse_entry_id(text: &[u8]) -> Option<StreamId> {
 /// Converts a name for an error reply, stopping at the first NUL.
 fn display_name(bytes: &[u8]) -> String {
     let end = memchr::memchr(0, bytes).unwrap_or(bytes.len());
-    String::from_utf8_lossy(&bytes[..end]).into_owned()
+    quoris_resp::excerpt(&bytes[..end]).into_owned()
 }
 
 /// Returns the `NOGROUP` error of commands that read from a group.

@@ -158,7 +158,7 @@ impl SettingArgs<'_> {
         };
         let position = options.iter().position(|option| option.as_bytes() == &*text);
         position.map(Some).ok_or_else(|| {
-            let reason = format!("invalid option '{}'", String::from_utf8_lossy(&text));
+            let reason = format!("invalid option '{}'", quoris_resp::excerpt(&text));
             bad_argument(1, self.name, &reason).into()
         })
     }
