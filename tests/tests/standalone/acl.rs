@@ -255,3 +255,20 @@ fn recovery_restores_a_lost_shard_of_a_cluster_with_a_password() {
     cli(&["recover", "--yes", "-a", "master", "--backup", backup, &seed]).success();
     login(&survivor, LOGINS[1]).wait_for("GET key", "v");
 }
+
+#[test]
+fn binary_patterns_survive_a_rewrite_and_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("quoris.conf");
+    std::fs::write(&path, "").unwrap();
+    // The file must be the first argument.
+    let launcher = ["sh", "-c", &format!("exec \"$0\" {} \"$@\"", path.display())];
+    let mut node = Node::start_with_launcher(&launcher, &[]);
+    let setuser = r#"ACL SETUSER "app\xff" on >secret "~\xac\xed*" +get"#;
+    let mut admin = Client::connect(node.address());
+    assert_eq!(admin.call(&format!("{setuser}; CONFIG REWRITE")), "OK; OK");
+    node.kill();
+    node.restart();
+    let commands = r#"AUTH "app\xff" secret; GET "\xac\xed\x00\x05""#;
+    assert_eq!(Client::connect(node.address()).call(commands), "OK; nil");
+}

@@ -16,6 +16,7 @@ use quoris_resp::split_words;
 use super::directive::{Effect, Kind};
 use super::error::{ConfigError, Origin};
 use super::table::{self, DIRECTIVES};
+use super::users::{Definitions, PrincipalKind, Source};
 use super::{Config, Value, get, secrets, suggest};
 
 /// The file name that stands for standard input.
@@ -81,6 +82,7 @@ impl Config {
             config: Config::default(),
             seen_in_source: vec![false; DIRECTIVES.len()],
             origins: vec![None; DIRECTIVES.len()],
+            users: Definitions::default(),
         };
         if let Some(file) = file {
             loader.read_file(file, 0)?;
@@ -91,7 +93,9 @@ impl Config {
             let args: Vec<&str> = flag.args.iter().map(String::as_str).collect();
             if flag.name.eq_ignore_ascii_case("include") {
                 loader.include(&args, &flag.origin, 0)?;
-            } else if !loader.config.try_add_non_directive(&flag.name, &args, &flag.origin)? {
+            } else if let Some(kind) = PrincipalKind::from_keyword(flag.name.as_bytes()) {
+                loader.users.add(kind, &args, Source::Flags, &flag.origin)?;
+            } else if !loader.config.try_add_rename(&flag.name, &args, &flag.origin)? {
                 loader.set_directive(&flag.name, &args, &flag.origin)?;
             }
         }
@@ -161,6 +165,7 @@ struct Loader {
     seen_in_source: Vec<bool>,
     /// Where each directive was last set.
     origins: Vec<Option<Origin>>,
+    users: Definitions,
 }
 
 impl Loader {
@@ -178,14 +183,20 @@ impl Loader {
                 continue;
             }
             let origin = origin_at(index + 1);
-            let Some(args) = split_args(line) else {
+            let Some(words) = split_bytes(line) else {
                 return fail(origin, "unbalanced quotes");
             };
-            let args: Vec<&str> = args.iter().map(String::as_str).collect();
+            if let Some(kind) = words.first().and_then(|it| PrincipalKind::from_keyword(it)) {
+                let source = if depth > 0 { Source::IncludedFile } else { Source::MainFile };
+                self.users.add(kind, &words[1..], source, &origin)?;
+                continue;
+            }
+            let args: Result<Vec<&str>, _> = words.iter().map(|it| str::from_utf8(it)).collect();
+            let Ok(args) = args else { return fail(origin, "argument must be UTF-8 text") };
             let Some((name, args)) = args.split_first() else { continue };
             if name.eq_ignore_ascii_case("include") {
                 self.include(args, &origin, depth)?;
-            } else if !self.config.try_add_non_directive(name, args, &origin)? {
+            } else if !self.config.try_add_rename(name, args, &origin)? {
                 let index = self.set_directive(name, args, &origin)?;
                 self.config.included[index] = depth > 0;
             }
@@ -266,6 +277,7 @@ impl Loader {
     /// Reads the secret files, collects notices about ignored directives and makes `dir` absolute.
     fn into_config(mut self) -> Result<Config, ConfigError> {
         self.read_secret_files()?;
+        self.config.users = self.users.effective();
         if self.config.is_in_memory() && self.config.archive_dir().is_some() {
             let origin = table::find_index("archive-dir").and_then(|it| self.origins[it].clone());
             let message =
@@ -303,12 +315,16 @@ fn read_text(path: &Path) -> io::Result<String> {
     }
 }
 
-/// Splits a line into arguments. Returns `None` if a quote is unbalanced or an argument is not
-/// UTF-8.
-pub(super) fn split_args(line: &str) -> Option<Vec<String>> {
+/// Splits a line into arguments. Returns `None` if a quote is unbalanced.
+pub(super) fn split_bytes(line: &str) -> Option<Vec<Vec<u8>>> {
     let (mut spans, mut bytes) = (Vec::new(), Vec::new());
     split_words(line.as_bytes(), &mut spans, &mut bytes).ok()?;
-    spans.iter().map(|span| String::from_utf8(span.of(&bytes).to_vec()).ok()).collect()
+    Some(spans.iter().map(|span| span.of(&bytes).to_vec()).collect())
+}
+
+/// Like [`split_bytes`], but also returns `None` if an argument is not UTF-8.
+fn split_args(line: &str) -> Option<Vec<String>> {
+    split_bytes(line)?.into_iter().map(|arg| String::from_utf8(arg).ok()).collect()
 }
 
 fn unknown_directive_message(name: &str) -> String {

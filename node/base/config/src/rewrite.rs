@@ -95,7 +95,7 @@ pub(super) fn format_for_file(directive: &Directive, value: &Value) -> String {
             print_memory(*bytes)
         }
         (_, Value::Text(text)) => quoted(text),
-        (Kind::KeyspaceEvents, _) => quoted(&directive.format_value(value)),
+        (Kind::KeyspaceEvents, _) => quoted(directive.format_value(value)),
         (_, Value::List(args)) if args.is_empty() => quoted(""),
         (_, Value::List(args)) => format_args_for_file(args),
         _ => directive.format_value(value),
@@ -103,28 +103,32 @@ pub(super) fn format_for_file(directive: &Directive, value: &Value) -> String {
 }
 
 /// Joins the arguments of a line, and quotes those that would not be read back unchanged.
-pub(super) fn format_args_for_file<'a>(args: impl IntoIterator<Item = &'a String>) -> String {
+pub(super) fn format_args_for_file(args: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
     let is_special = |character: char| character.is_ascii_control() || "\"'\\ ".contains(character);
-    let format = |arg: &String| {
-        if arg.is_empty() || arg.contains(is_special) { quoted(arg) } else { arg.clone() }
+    let format = |arg: &[u8]| match str::from_utf8(arg) {
+        Ok(text) if !text.is_empty() && !text.contains(is_special) => text.to_owned(),
+        _ => quoted(arg),
     };
-    args.into_iter().map(format).collect::<Vec<_>>().join(" ")
+    args.into_iter().map(|arg| format(arg.as_ref())).collect::<Vec<_>>().join(" ")
 }
 
-/// Quotes and escapes a string so that the file parser reads it back unchanged.
-pub(super) fn quoted(text: &str) -> String {
+/// Quotes and escapes any bytes, so that the file is UTF-8 and its parser reads them back unchanged.
+fn quoted(bytes: impl AsRef<[u8]>) -> String {
     let mut out = String::from('"');
-    for character in text.chars() {
-        match character {
-            '"' | '\\' => out.extend(['\\', character]),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            control if control.is_ascii_control() => {
-                let _ = write!(out, "\\x{:02x}", u32::from(control));
+    for chunk in bytes.as_ref().utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                '"' | '\\' => out.extend(['\\', character]),
+                '\n' => out.push_str("\\n"),
+                '\r' => out.push_str("\\r"),
+                '\t' => out.push_str("\\t"),
+                control if control.is_ascii_control() => {
+                    let _ = write!(out, "\\x{:02x}", u32::from(control));
+                }
+                other => out.push(other),
             }
-            other => out.push(other),
         }
+        let _ = write!(out, "{}", chunk.invalid().escape_ascii());
     }
     out.push('"');
     out
@@ -146,7 +150,8 @@ impl Line {
         if text.is_empty() || text.starts_with('#') {
             return keep(text.into());
         }
-        let name = load::split_args(text).and_then(|args| args.into_iter().next());
+        let name = load::split_bytes(text)
+            .and_then(|args| String::from_utf8(args.into_iter().next()?).ok());
         match name.as_deref().map(|name| (name, table::find_index(name))) {
             Some((_, Some(index))) => Line { directive: Some(index), ..keep(text.into()) },
             Some((name, None)) if users::PrincipalKind::from_keyword(name.as_bytes()).is_some() => {

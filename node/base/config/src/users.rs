@@ -41,9 +41,63 @@ impl PrincipalKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfiguredUser {
     pub principal_kind: PrincipalKind,
-    pub name: String,
-    /// ACL rules, in the order in which they apply.
-    pub rules: Vec<String>,
+    pub name: Vec<u8>,
+    /// ACL rules, in the order in which they apply. Like the name, they need not be UTF-8.
+    pub rules: Vec<Vec<u8>>,
+}
+
+/// Where a user or role is defined, in ascending order of precedence.
+///
+/// `CONFIG REWRITE` writes all users to the main file, so a name can occur once in each source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    IncludedFile,
+    MainFile,
+    Flags,
+}
+
+/// The users and roles that have been loaded so far.
+#[derive(Default)]
+pub(super) struct Definitions(Vec<(ConfiguredUser, Source)>);
+
+impl Definitions {
+    /// Records a `user` or `role` line with these arguments.
+    pub(super) fn add(
+        &mut self,
+        principal_kind: PrincipalKind,
+        args: &[impl AsRef<[u8]>],
+        source: Source,
+        origin: &Origin,
+    ) -> Result<(), ConfigError> {
+        let (keyword, mut args) =
+            (principal_kind.keyword(), args.iter().map(|arg| arg.as_ref().to_vec()));
+        let Some(name) = args.next() else {
+            return fail(origin.clone(), format!("{keyword}: wrong number of arguments"));
+        };
+        let user = ConfiguredUser { principal_kind, name, rules: args.collect() };
+        if self.sources_of(&user).any(|it| it == source) {
+            let error = format!(
+                "Duplicate {keyword} found. A {keyword} can only be defined once in config files"
+            );
+            let name = user.name.escape_ascii();
+            return fail(origin.clone(), format!("{keyword} {name}: {error}"));
+        }
+        self.0.push((user, source));
+        Ok(())
+    }
+
+    fn sources_of(&self, user: &ConfiguredUser) -> impl Iterator<Item = Source> {
+        let is_same =
+            |it: &ConfiguredUser| it.principal_kind == user.principal_kind && it.name == user.name;
+        self.0.iter().filter(move |(it, _)| is_same(it)).map(|(_, source)| *source)
+    }
+
+    /// Returns the definition of each name that takes precedence.
+    pub(super) fn effective(&self) -> Vec<ConfiguredUser> {
+        let winners =
+            self.0.iter().filter(|(user, source)| self.sources_of(user).max() == Some(*source));
+        winners.map(|(user, _)| user.clone()).collect()
+    }
 }
 
 impl Config {
@@ -72,33 +126,20 @@ impl Config {
         &self.renamed_commands
     }
 
-    /// Records a `user`, `role` or `rename-command` line. Returns `false` for any other line.
-    pub(super) fn try_add_non_directive(
+    /// Records a `rename-command` line. Returns `false` for any other line.
+    pub(super) fn try_add_rename(
         &mut self,
         keyword: &str,
         args: &[&str],
         origin: &Origin,
     ) -> Result<bool, ConfigError> {
-        let is_rename = keyword.eq_ignore_ascii_case(RENAME_COMMAND);
-        match (PrincipalKind::from_keyword(keyword.as_bytes()), args) {
-            (None, _) if !is_rename => return Ok(false),
-            (None, [old, new]) => self.renamed_commands.push([*old, *new].map(str::to_owned)),
-            (Some(principal_kind), [name, rules @ ..]) => {
-                if self
-                    .users
-                    .iter()
-                    .any(|known| known.principal_kind == principal_kind && known.name == *name)
-                {
-                    let error = format!(
-                        "Duplicate {keyword} found. A {keyword} can only be defined once in config files"
-                    );
-                    return fail(origin.clone(), format!("{keyword} {name}: {error}"));
-                }
-                let rules = rules.iter().map(|rule| (*rule).to_owned()).collect();
-                self.users.push(ConfiguredUser { principal_kind, name: (*name).to_owned(), rules });
-            }
-            _ => return fail(origin.clone(), format!("{keyword}: wrong number of arguments")),
+        if !keyword.eq_ignore_ascii_case(RENAME_COMMAND) {
+            return Ok(false);
         }
+        let [old, new] = args else {
+            return fail(origin.clone(), format!("{keyword}: wrong number of arguments"));
+        };
+        self.renamed_commands.push([*old, *new].map(str::to_owned));
         Ok(true)
     }
 

@@ -2,7 +2,11 @@
 
 use std::fs;
 
-use crate::{Config, RewriteError};
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use crate::table::DIRECTIVES;
+use crate::{Config, ConfiguredUser, PrincipalKind, RewriteError, parse_flags};
 
 /// Loads `old`, sets `pairs` and returns the file contents after a rewrite. Omits the `dir` line,
 /// which varies between runs.
@@ -119,4 +123,62 @@ fn fails_without_config_file() {
     let error = Config::default().rewrite().expect_err("there is no configuration file");
     assert!(matches!(error, RewriteError::NoFile));
     assert_eq!(error.to_string(), "ERR The server is running without a config file");
+}
+
+#[test]
+fn users_of_included_files_and_flags_can_be_saved() {
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+    let (main, other) = (directory.path().join("main.conf"), directory.path().join("other.conf"));
+    fs::write(&other, "user included on\n").expect("failed to write the file");
+    fs::write(&main, format!("user main on\ninclude {}\n", other.display()))
+        .expect("failed to write the file");
+    let flags = parse_flags(["--user", "flag", "on"].into_iter()).expect("the flags are valid");
+    let mut config = Config::load(Some(&main), &flags).expect("the configuration is valid");
+    let mut users = config.users().to_vec();
+    // The changed user takes the line before the `include`.
+    users.swap(0, 1);
+    users[0].rules = vec![b"off".to_vec()];
+    config.set_users(users);
+    config.rewrite().expect("the rewrite succeeds");
+    let reloaded = Config::load(Some(&main), &flags).expect("the rewritten file is valid");
+    assert_eq!(reloaded.users(), config.users());
+}
+
+/// Any bytes, with a bias toward UTF-8 and toward the characters that the file syntax interprets.
+fn argument() -> impl Strategy<Value = Vec<u8>> {
+    prop_oneof![
+        vec(any::<u8>(), 0..12),
+        "(?s).{0,8}".prop_map(String::into_bytes),
+        r#"[ "'\\#\n\r\t\x00\x0b\x{85}\x{2028}xa0]{0,8}"#.prop_map(String::into_bytes),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn rewritten_file_reads_back_any_accepted_bytes(
+        values in vec(argument(), DIRECTIVES.len()),
+        name in argument(),
+        rules in vec(argument(), 0..8),
+    ) {
+        let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+        let path = directory.path().join("quoris.conf");
+        fs::write(&path, "enable-protected-configs yes\n").expect("failed to write the file");
+        let mut config = Config::load(Some(&path), &[]).expect("the file is valid");
+        for (directive, value) in DIRECTIVES.iter().zip(&values) {
+            // A value that is refused is never written.
+            let _ = config.set(&[(directive.name.as_bytes(), value)], true);
+        }
+        config.set_users(vec![ConfiguredUser { principal_kind: PrincipalKind::User, name, rules }]);
+        // The second rewrite must recognize the lines of the first.
+        for _ in 0..2 {
+            config.rewrite().expect("the rewrite succeeds");
+            let reloaded = Config::load(Some(&path), &[]).expect("the rewritten file is valid");
+            prop_assert_eq!(&reloaded.values, &config.values);
+            prop_assert_eq!(reloaded.users(), config.users());
+            let text = fs::read_to_string(&path).expect("the file is UTF-8");
+            prop_assert!(!text.contains("# ???"), "{}", text);
+        }
+    }
 }

@@ -8,8 +8,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quoris_config::{Change, Config, ConfiguredUser, Directive, SetError};
-use quoris_engine::acl::RuleFormat;
+use quoris_config::{Change, Config, Directive, SetError};
 use quoris_engine::spec::{Flags, Group, Spec, Traits, block, string};
 use quoris_engine::{Args, CommandError, Result, Settings};
 use quoris_gateway::multi::SETTING_COMMAND;
@@ -171,15 +170,7 @@ fn store_users_in_config(server: &Server) {
     if config.aclfile().is_some() || !server.gateway.acl.has_configured_users(&config) {
         return;
     }
-    let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let table = server.gateway.acl.acl_table();
-    let configured =
-        table.describe(RuleFormat::Exact).map(|((kind, name), rules)| ConfiguredUser {
-            principal_kind: kind,
-            name: to_text(name),
-            rules: to_text(&rules).split(' ').map(str::to_owned).collect(),
-        });
-    config.set_users(configured.collect());
+    config.set_users(server.gateway.acl.acl_table().to_configured_users());
 }
 
 fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

@@ -59,10 +59,10 @@ pub fn load_configured(
         }
     };
     for ConfiguredUser { principal_kind: kind, name, rules } in config.users() {
-        let rules = rules.iter().map(String::as_bytes);
-        table
-            .add((*kind, name.as_bytes()), rules, context)
-            .map_err(|rule_error| AclConfigError::Rules(*kind, name.clone(), rule_error))?;
+        let rules = rules.iter().map(Vec::as_slice);
+        table.add((*kind, name), rules, context).map_err(|rule_error| {
+            AclConfigError::Rules(*kind, name.escape_ascii().to_string(), rule_error)
+        })?;
     }
     table.check_roles()?;
     let password = config.requirepass().map(|password| [b">", password.as_bytes()].concat());
@@ -130,4 +130,62 @@ fn read_line(
         RuleError::Rule(_, cause) => LineError::Invalid { location, cause: cause.to_string() },
         RuleError::Name(error) => LineError::Invalid { location, cause: error.to_string() },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+    use quoris_engine::acl::RuleFormat;
+
+    use super::*;
+    use crate::registry::Registry;
+
+    /// Any bytes, with a bias toward those that a parser of rules interprets.
+    fn bytes() -> impl Strategy<Value = Vec<u8>> {
+        vec(prop_oneof![any::<u8>(), select(&b"\"'\\()#*|,x \xc3\xa9"[..])], 0..6)
+    }
+
+    fn rule() -> impl Strategy<Value = Vec<u8>> {
+        let prefixes = &["~", "%R~", "%W~", "&", "+get|", ">"][..];
+        (select(prefixes), bytes()).prop_map(|(prefix, bytes)| [prefix.as_bytes(), &bytes].concat())
+    }
+
+    fn selector() -> impl Strategy<Value = Vec<u8>> {
+        let quote = |rule: &Vec<u8>| format!("\"{}\" ", rule.escape_ascii());
+        vec(rule(), 0..3).prop_map(move |rules| {
+            format!("({})", rules.iter().map(quote).collect::<String>()).into_bytes()
+        })
+    }
+
+    #[test]
+    fn saved_users_read_back_with_the_same_bytes() {
+        let registry = Registry::new(std::iter::empty(), |_| None);
+        let (catalog, directory) = (registry.catalog(), tempfile::tempdir().unwrap());
+        let (context, path) = (RuleContext::new(catalog, false), directory.path().join("file"));
+        let users = vec((bytes(), vec(prop_oneof![rule(), selector()], 0..6)), 0..4);
+        proptest!(ProptestConfig::with_cases(128), |(users in users)| {
+            let mut saved = load_configured(&Config::default(), catalog).unwrap();
+            for (name, rules) in users {
+                let user = rules.iter().fold(User::new(&name, context), |user, rule| {
+                    user.with_rules([&rule[..]], context).unwrap_or(user)
+                });
+                saved.users.insert(name, Rc::new(user));
+            }
+            let mut loaded = Vec::new();
+            if let Some(text) = saved.to_acl_file() {
+                std::fs::write(&path, text).unwrap();
+                loaded.push(read_file(&path, context).unwrap());
+            }
+            std::fs::write(&path, "").unwrap();
+            let mut config = Config::load(Some(&path), &[]).unwrap();
+            config.set_users(saved.to_configured_users());
+            config.rewrite().unwrap();
+            loaded.push(load_configured(&Config::load(Some(&path), &[]).unwrap(), catalog).unwrap());
+            for table in loaded {
+                prop_assert_eq!(table.lines(RuleFormat::Exact), saved.lines(RuleFormat::Exact));
+            }
+        });
+    }
 }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quoris_config::PrincipalKind;
-use quoris_engine::acl::RuleFormat;
+use quoris_config::{ConfiguredUser, PrincipalKind};
+use quoris_engine::acl::{RuleFormat, has_whitespace};
 use quoris_topology::ByteString;
 
 use super::AclConfigError;
@@ -105,6 +105,28 @@ impl AclTable {
         let all = self.describe(format);
         all.map(|((kind, name), rules)| [kind.keyword().as_bytes(), name, &rules].join(&b' '))
             .collect()
+    }
+
+    /// Returns the contents of an ACL file. That format has no quoting, so this returns `None` if a
+    /// user's name is empty or contains whitespace.
+    pub fn to_acl_file(&self) -> Option<Vec<u8>> {
+        if self.users.keys().any(|name| name.is_empty() || has_whitespace(name)) {
+            return None;
+        }
+        let mut text = self.lines(RuleFormat::Exact).join(&b'\n');
+        text.push(b'\n');
+        Some(text)
+    }
+
+    /// Returns every entry for the configuration file.
+    pub fn to_configured_users(&self) -> Vec<ConfiguredUser> {
+        let entries = self.describe(RuleFormat::Exact);
+        let users = entries.map(|((principal_kind, name), rules)| ConfiguredUser {
+            principal_kind,
+            name: name.to_vec(),
+            rules: rules.split(|byte| *byte == b' ').map(<[u8]>::to_vec).collect(),
+        });
+        users.collect()
     }
 
     /// Returns the names of the users that have `role`.

@@ -77,6 +77,8 @@ const NOT_SAVED: CommandError = CommandError::fixed(
     "ERR There was an error trying to save the ACLs. Please check the server logs for more \
      information",
 );
+const NAME_NOT_SAVED: CommandError =
+    CommandError::fixed("ERR An ACL file cannot store a username that is empty or contains spaces");
 
 fn setuser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let name = args[2].to_vec();
@@ -168,8 +170,7 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     if config.aclfile().is_none() {
         return Err(node_error::NO_ACL_FILE);
     }
-    let mut text = cx.gateway.acl.acl_table().lines(RuleFormat::Exact).join(&b'\n');
-    text.push(b'\n');
+    let text = cx.gateway.acl.acl_table().to_acl_file().ok_or(NAME_NOT_SAVED)?;
     config.write_aclfile(&text).map_err(|error| {
         tracing::warn!(%error, "ACL SAVE failed");
         NOT_SAVED
