@@ -74,6 +74,20 @@ fn no_writes_script_runs_during_write_pause() {
 }
 
 #[test]
+fn unpause_does_not_end_the_pause_before_an_exit() {
+    with_node(&[], async |server| {
+        let deadline = tokio::time::Instant::now() + std::time::Duration::from_hours(1);
+        server.gateway.parked.pause_for_exit(deadline);
+        send_on_new_connection(&server, "CLIENT UNPAUSE").await.expect(OK).await;
+        assert!(server.gateway.parked.is_client_paused(false));
+        let mut writer = send_on_new_connection(&server, "SET a 1").await;
+        wait_for_paused(&server, 1).await;
+        server.gateway.parked.cancel_exit();
+        writer.expect(OK).await;
+    });
+}
+
+#[test]
 fn pause_all_suspends_client_pause() {
     with_node(&[], async |server| {
         let mut operator = Client::connect(&server).await;

@@ -406,3 +406,25 @@ fn shard_of_the_gateway_does_not_stand_for_the_cluster() {
     assert_eq!(client.call("WAITAOF 1 0 200"), "[0 0]");
     cluster.nodes[other].signal("-CONT");
 }
+
+#[test]
+fn a_new_connection_can_end_a_pause_on_both_ports() {
+    let cluster = start(2, 1, &[]);
+    assert_eq!(connect(&cluster, 0).call("ACL SETUSER default resetpass >secret"), "OK");
+    let [first, second] = &cluster.nodes[..] else { unreachable!() };
+    for (paused, resumed) in [
+        (first.address(), first.address()),
+        (first.standalone_address(), second.standalone_address()),
+    ] {
+        let mut client = Client::connect(paused);
+        assert_eq!(client.call("AUTH secret; CLIENT PAUSE 1000000 ALL"), "OK; OK");
+        client.send("PING");
+        let mut operator = Client::connect(resumed);
+        assert!(operator.call("CLIENT UNPAUSE").starts_with("NOAUTH"));
+        assert!(operator.call("HELLO 2 AUTH default secret").contains("proto"));
+        let commands = "AUTH secret; CLIENT SETINFO LIB-NAME x; CLIENT SETNAME x; SELECT 0";
+        assert_eq!(operator.call(commands), "OK; OK; OK; OK");
+        assert_eq!(operator.call("CLIENT UNPAUSE"), "OK");
+        assert_eq!(client.read(1), "PONG");
+    }
+}

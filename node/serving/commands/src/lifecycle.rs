@@ -12,7 +12,7 @@ use quoris_gateway::observe::traces::EntryStage;
 use quoris_gateway::registry::RenameError;
 use quoris_gateway::users::AclTable;
 use quoris_gateway::{
-    Gateway, GatewayConfig, GatewayParts, Listener, Listeners, Pause, Ports, Tls, host_and_port,
+    Gateway, GatewayConfig, GatewayParts, Listener, Listeners, Ports, Tls, host_and_port,
 };
 use quoris_interop::psync::Psync;
 use quoris_interop::upstream::{self, Upstream};
@@ -232,7 +232,7 @@ impl Server {
         self.gateway.drain_standalone_port();
         let grace = if self.expects_requests() { REDIRECT_GRACE_PERIOD } else { Duration::ZERO };
         if self.other_leader().is_none() {
-            self.gateway.parked.pause(Pause::All(reply_deadline));
+            self.gateway.parked.pause_for_exit(reply_deadline);
         }
         // The count of socket reads, and when it last changed or work was last in progress.
         let mut last_activity = (self.gateway.stats.socket_reads.get(), Instant::now());
@@ -247,7 +247,7 @@ impl Server {
             }
             sleep(POLL_INTERVAL).await;
         }
-        self.gateway.parked.pause(Pause::All(reply_deadline));
+        self.gateway.parked.pause_for_exit(reply_deadline);
         while self.gateway.owes_replies() || self.gateway.pubsub.is_relaying() {
             if Instant::now() >= reply_deadline {
                 return tracing::warn!("closing clients whose commands may have been executed");

@@ -1,6 +1,6 @@
 //! `AUTH`, and the authentication check that it shares with `HELLO`.
 
-use quoris_engine::spec::{Group, Spec, string};
+use quoris_engine::spec::{Group, Spec, Traits, string};
 use quoris_engine::{Args, Result, error};
 use quoris_gateway::acl::{Context, Reason};
 use quoris_gateway::users::DEFAULT_USER;
@@ -18,6 +18,7 @@ const AUTH: NodeCommand = NodeCommand::new(
     Spec::new("auth", Group::Connection, "1.0.0", "Authenticates the connection.")
         .args(&[string("username").optional(), string("password")])
         .flags(LOGIN_FLAGS)
+        .traits(Traits::IGNORES_PAUSE)
         .secrets(|args| (1..args.len()).collect()),
     auth,
 );

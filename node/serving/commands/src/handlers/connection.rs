@@ -43,7 +43,8 @@ const SELECT: NodeCommand = NodeCommand::new(
     Scope::Connection,
     Spec::new("select", Group::Connection, "1.0.0", "Changes the selected database.")
         .args(&[integer("index")])
-        .flags(FAST),
+        .flags(FAST)
+        .traits(Traits::IGNORES_PAUSE),
     select,
 )
 .multi_role(MultiRole::Select)

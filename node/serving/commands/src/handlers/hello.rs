@@ -28,6 +28,7 @@ const HELLO: NodeCommand = NodeCommand::new(
         .flags(LOGIN_FLAGS)
         .traits(Traits::CHANGES_CLIENT_SETTINGS)
         .traits(Traits::SETS_PROTOCOL)
+        .traits(Traits::IGNORES_PAUSE)
         .traits(Traits::DASHBOARD_POLL)
         .secrets(credentials),
     hello,

@@ -52,6 +52,8 @@ pub struct ParkedClients {
     /// Waiting for another client's script.
     script: RefCell<Vec<Rc<Session>>>,
     pause: Cell<Pause>,
+    /// The end of the pause of [`ParkedClients::pause_for_exit`].
+    exit_deadline: Cell<Option<Instant>>,
     /// Number of live [`WritePauseGuard`]s.
     write_pauses: Cell<u32>,
 }
@@ -73,6 +75,7 @@ impl ParkedClients {
             is_polling_leader: Cell::default(),
             awaits_entry: Cell::default(),
             pause: Cell::default(),
+            exit_deadline: Cell::default(),
             write_pauses: Cell::default(),
         }
     }
@@ -190,9 +193,25 @@ impl ParkedClients {
     }
 
     /// `CLIENT UNPAUSE`.
-    pub fn unpause(&self) {
+    pub fn unpause(self: &Rc<Self>) {
         self.pause.set(Pause::Off);
-        unpark_all(self.paused.take(), ConnectionState::Paused);
+        match self.exit_deadline.get().filter(|deadline| Instant::now() < *deadline) {
+            Some(deadline) => self.pause(Pause::All(deadline)),
+            None => unpark_all(self.paused.take(), ConnectionState::Paused),
+        }
+    }
+
+    /// Pauses all commands because the node is about to stop or restart, which can discard their
+    /// effects. `CLIENT UNPAUSE` does not end this pause.
+    pub fn pause_for_exit(self: &Rc<Self>, deadline: Instant) {
+        self.exit_deadline.update(|current| current.max(Some(deadline)));
+        self.pause(Pause::All(deadline));
+    }
+
+    /// Ends the pause of [`ParkedClients::pause_for_exit`], and any other.
+    pub fn cancel_exit(self: &Rc<Self>) {
+        self.exit_deadline.set(None);
+        self.unpause();
     }
 
     /// Drops a closed session from the waits that can be long, which would keep its socket open.

@@ -532,7 +532,7 @@ impl<'a> Runner<'a> {
             return self.refuse(entry, refusal, output);
         }
         if self.gateway.parked.is_paused(deletes_keys, entry.pauses_as_write)
-            && !(self.session.is_standalone() && entry.has_trait(Traits::ENDS_PAUSE))
+            && !entry.has_trait(Traits::IGNORES_PAUSE)
         {
             return StepResult::ParkAndRetry(ConnectionState::Paused);
         }

@@ -93,7 +93,8 @@ pub(super) const SETINFO: NodeCommand = NodeCommand::new(
         .redis_difference(
             "`TRACEPARENT` sets the W3C Trace Context parent of the connection's subsequent \
              commands; an empty value clears it. The other values may have at most 1,024 bytes.",
-        ),
+        )
+        .traits(Traits::IGNORES_PAUSE),
     setinfo,
 );
 
@@ -104,7 +105,8 @@ pub(super) const SETNAME: NodeCommand = NodeCommand::new(
         .sub_args(&[string("connection-name")])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .redis_difference("The name may have at most 1,024 bytes.")
-        .traits(Traits::CHANGES_CLIENT_SETTINGS),
+        .traits(Traits::CHANGES_CLIENT_SETTINGS)
+        .traits(Traits::IGNORES_PAUSE),
     setname,
 )
 .pipelining(Pipelining::AtDelivery);

@@ -24,6 +24,10 @@ pub(super) const PAUSE: NodeCommand = NodeCommand::new(
             integer("timeout"),
             one_of("mode", &[token("write", "WRITE"), token("all", "ALL")]).optional(),
         ])
+        .redis_difference(
+            "`ALL` does not suspend `CLIENT UNPAUSE`, nor the commands that set up a connection: \
+             `AUTH`, `HELLO`, `SELECT`, `CLIENT SETINFO` and `CLIENT SETNAME`.",
+        )
         .flags(ADMIN),
     pause,
 );
@@ -34,7 +38,7 @@ pub(super) const UNPAUSE: NodeCommand = NodeCommand::new(
     subcommand_spec("unpause", "6.2.0", "Resumes paused clients.")
         .flags(ADMIN)
         .complexity("O(N) Where N is the number of paused clients")
-        .traits(Traits::ENDS_PAUSE),
+        .traits(Traits::IGNORES_PAUSE),
     unpause,
 );
 

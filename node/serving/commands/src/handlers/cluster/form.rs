@@ -13,8 +13,8 @@ use quoris_cluster::{Cluster, JoinState, PlanCheckResult};
 use quoris_engine::spec::string;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_env::Exit;
+use quoris_gateway::Outcome;
 use quoris_gateway::session::Session;
-use quoris_gateway::{Outcome, Pause};
 use quoris_resp::Writer;
 use quoris_topology::Plan;
 use tokio::time::{Instant, sleep, timeout};
@@ -97,10 +97,10 @@ async fn bootstrap_from_plan(server: &Rc<Server>, plan: Plan) -> Result<PlanChec
     if check_plan(cluster, &plan)? == PlanCheckResult::AlreadyAccepted {
         return Ok(PlanCheckResult::AlreadyAccepted);
     }
-    server.gateway.parked.pause(Pause::All(Instant::now() + PAUSE_MAX));
+    server.gateway.parked.pause_for_exit(Instant::now() + PAUSE_MAX);
     let result = accept_if_empty(server, cluster, plan).await;
     if result.is_err() {
-        server.gateway.parked.unpause();
+        server.gateway.parked.cancel_exit();
     }
     result
 }

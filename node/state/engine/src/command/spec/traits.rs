@@ -53,8 +53,8 @@ bit_set! {
         MAY_OMIT_REPLY = 18;
         /// It needs no authentication if it has a proof of the default user's password.
         ACCEPTS_PASSWORD_PROOF = 19;
-        /// On the standalone port, `CLIENT PAUSE` does not apply to it.
-        ENDS_PAUSE = 20;
+        /// `CLIENT PAUSE` does not apply to it, because a new connection needs it to end the pause.
+        IGNORES_PAUSE = 20;
 
         // Other node commands.
 
