@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use quoris_diagnostics::{status::persistence_of, table::format_bytes};
+use quoris_diagnostics::status::{persistence_of, raft_state_of};
+use quoris_diagnostics::table::format_bytes;
 use quoris_types::ReplyCode;
 
 use super::Departures;
@@ -216,8 +217,7 @@ fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
         let report = status.report(id)?;
         let [expected, actual] =
             [&status.view, &report.view].map(|view| view.shard_of(id).map(|shard| &shard.id));
-        let votes =
-            matches!(report.server_info.get("quoris_role")?.as_str(), "follower" | "leader");
+        let votes = matches!(raft_state_of(&report.server_info)?, "follower" | "leader");
         // A current topology implies that the node has the cluster's users.
         let has_current_topology = report.epoch() >= status.epoch();
         Some(

@@ -146,7 +146,8 @@ async fn require_quorum(client: &mut Client, shard_index: usize, view: &View) ->
     let reports = members.iter().filter_map(|member| status.report(&member.id));
     let reports =
         reports.filter(|report| !report.health.as_ref().is_ok_and(|it| it.fault().is_some()));
-    let roles = reports.map(|report| report.server_info.get("quoris_role").map(String::as_str));
+    let roles =
+        reports.map(|report| quoris_diagnostics::status::raft_state_of(&report.server_info));
     let roles: Vec<_> = roles.filter(|role| *role != Some("recovering")).collect();
     // Members that have been down for long no longer vote, so the rest may still have a quorum.
     let has_leader = roles.len() > 1 && roles.contains(&Some("leader"));

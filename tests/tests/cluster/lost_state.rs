@@ -75,7 +75,10 @@ fn assert_no_lost_write(cluster: &mut Cluster, value: &str, damage: impl Fn(&Nod
     cluster.nodes[b].kill();
     cluster.nodes[b].restart();
     cluster.nodes[c].restart();
-    assert_eq!(info(cluster.nodes[b].address(), "quoris_role"), Some("recovering".to_owned()));
+    assert_eq!(
+        info(cluster.nodes[b].address(), "quoris_raft_state"),
+        Some("recovering".to_owned())
+    );
 
     cluster.nodes[a].restart();
     wait_until_replicated(&cluster.nodes[b], "key", value);

@@ -54,7 +54,7 @@ fn key_count(node: &Node) -> Option<usize> {
 
 fn wait_until_voting(node: &Node, keys: usize) {
     wait::until("the node votes and has the keys", || {
-        let role: String = info(node.address(), "quoris_role")?;
+        let role: String = info(node.address(), "quoris_raft_state")?;
         (["leader", "follower"].contains(&&*role) && key_count(node)? == keys).then_some(())
     });
 }
@@ -175,7 +175,7 @@ fn successor_of_a_resuming_leader_does_not_serve_before_it_has_checked_its_slots
     let wait_for_leader = |cluster: &Cluster, followers: usize| {
         let with_role = |role: &'static str| {
             members.iter().copied().filter(move |node| {
-                info(cluster.nodes[*node].address(), "quoris_role") == Some(role.to_owned())
+                info(cluster.nodes[*node].address(), "quoris_raft_state") == Some(role.to_owned())
             })
         };
         wait::until("the shard has a leader whose followers vote", || {

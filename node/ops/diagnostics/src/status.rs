@@ -331,6 +331,13 @@ pub fn persistence_of(server_info: &Fields) -> &str {
     server_info.get("quoris_persistence").map_or("aof", String::as_str)
 }
 
+/// The node's state in its shard, such as `leader`, from the fields of `INFO`. 0.1.0-rc.2 has only
+/// `quoris_role`.
+pub fn raft_state_of(server_info: &Fields) -> Option<&str> {
+    let state = server_info.get("quoris_raft_state").or_else(|| server_info.get("quoris_role"));
+    state.map(String::as_str)
+}
+
 /// Parses a numeric field.
 pub fn info_number<N: FromStr>(fields: &Fields, name: &str) -> Option<N> {
     fields.get(name)?.parse().ok()

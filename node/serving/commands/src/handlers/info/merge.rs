@@ -67,7 +67,8 @@ pub(super) fn render(
     let shard = |it: &Report<'_>| it.text("quoris_shard_id").to_owned();
     let applied = |it: &Report<'_>| it.number("quoris_applied_index");
     let leaders = best_of_each(reports, shard, |it| {
-        (it.text("quoris_role") == "leader", it.number("quoris_term"), applied(it))
+        let states = ["quoris_raft_state", "quoris_role"].map(|name| it.text(name));
+        (states.contains(&"leader"), it.number("quoris_term"), applied(it))
     });
     let shards = best_of_each(reports, shard, applied);
     let processes =

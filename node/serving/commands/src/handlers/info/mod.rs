@@ -196,6 +196,20 @@ mod tests {
         }
     }
 
+    /// Probe scripts search the whole reply, as in `INFO | grep role`.
+    #[test]
+    fn no_field_of_quoris_contains_the_name_of_a_redis_field() {
+        let names = SECTIONS.iter().flat_map(|section| {
+            section.fields.iter().map(|Field(name, _)| name).chain(section.zero_fields)
+        });
+        let (own, redis): (Vec<&str>, Vec<&str>) = names.partition(|it| it.starts_with("quoris_"));
+        // `os` also occurs in Redis's own `master_host`, so no script can search for it.
+        let is_ambiguous = |name: &&str| redis.iter().any(|it| *it != "os" && name.contains(it));
+        let ambiguous: Vec<_> = own.into_iter().filter(is_ambiguous).collect();
+        // The standalone port omits it.
+        assert_eq!(ambiguous, ["quoris_role"]);
+    }
+
     #[test]
     fn arguments_select_sections() {
         let selected_names = |section_names: &[&[u8]]| -> Vec<_> {

@@ -48,14 +48,9 @@ fields! { FIELDS:
     "repl_backlog_histlen" => |cx| {
         cx.status.last_index.unwrap_or(LogIndex::FIRST).entries_since(LogIndex(index(cx.status.purged)))
     },
-    "quoris_role" => |cx| match cx.status.raft_state.role {
-        _ if cx.server.shard.is_recovering() => "recovering",
-        Role::Learner => "learner",
-        Role::Follower => "follower",
-        Role::Candidate => "candidate",
-        Role::Leader => "leader",
-        Role::Stopped => "stopped",
-    },
+    "quoris_raft_state" => raft_state,
+    // Nodes and `cluster-cli` of 0.1.0-rc.2 read this name, but never on the standalone port.
+    "quoris_role" => |cx| (!cx.is_standalone).then(|| raft_state(cx)),
     "quoris_stream_id" => |cx| {
         cx.server.shard.replication_stream(|stream| stream.name().to_owned()).unwrap_or_else(|| "none".to_owned())
     },
@@ -81,6 +76,17 @@ fields! { FIELDS:
     "quoris_verified_index" => |cx| cx.gateway.cluster.digests.last_result().index,
     "quoris_replicas_diverged" => |cx| cx.gateway.cluster.digests.last_result().diverged.len(),
     "quoris_replicas_undecided" => |cx| cx.gateway.cluster.digests.last_result().undecided.len(),
+}
+
+fn raft_state(cx: &InfoContext<'_>) -> &'static str {
+    match cx.status.raft_state.role {
+        _ if cx.server.shard.is_recovering() => "recovering",
+        Role::Learner => "learner",
+        Role::Follower => "follower",
+        Role::Candidate => "candidate",
+        Role::Leader => "leader",
+        Role::Stopped => "stopped",
+    }
 }
 
 fn index(position: Option<LogPosition>) -> u64 {
