@@ -438,3 +438,20 @@ fn info_has_one_line_with_the_role() {
     // For `cluster-cli` of 0.1.0-rc.2.
     assert!(query_text(cluster.nodes[0].address(), "INFO").contains("quoris_role:leader"));
 }
+
+#[test]
+fn waitaof_follows_the_persistence_of_the_written_shard() {
+    let durable = Node::start_gateway(&[]);
+    let in_memory = Node::start_gateway(&["--persistence", "none"]);
+    let cluster = Cluster::bootstrap(2, vec![durable, in_memory]);
+    super::wait_for_gateways(&cluster);
+    let key_on = |node| ["a", "b"].into_iter().find(|key| cluster.leader_of(key) == node).unwrap();
+    for gateway in 0..2 {
+        let mut client = connect(&cluster, gateway);
+        let commands = format!("SET {} 1; WAITAOF 1 0 0; WAITAOF 0 0 0", key_on(0));
+        assert_eq!(client.call(&commands), "OK; [1 0]; [1 0]");
+        assert_eq!(client.call(&format!("SET {} 1; WAITAOF 0 0 0", key_on(1))), "OK; [0 0]");
+        assert!(client.call("WAITAOF 1 0 0").contains("appendonly is disabled"));
+        assert!(client.call("MULTI; WAITAOF 0 0 0; EXEC").ends_with("[[0 0]]"));
+    }
+}

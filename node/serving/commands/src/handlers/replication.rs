@@ -6,10 +6,11 @@
 //! address and offset.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
-use futures::stream::{FuturesUnordered, StreamExt as _};
+use futures::future::{FutureExt as _, try_join_all};
+use futures::stream::{FuturesUnordered, StreamExt as _, TryStreamExt as _};
 use quoris_engine::options;
 use quoris_engine::spec::{Categories, Flags, Group, Spec, Traits, integer};
 use quoris_engine::{Args, Result, error};
@@ -17,10 +18,10 @@ use quoris_gateway::remote::RemoteCommand;
 use quoris_gateway::session::Session;
 use quoris_gateway::{MasterLink, Outcome, node_error};
 use quoris_resp::{Writer, parse_i64};
-use quoris_topology::{NodeId, Shard};
+use quoris_topology::{NodeId, Shard, ShardId};
 use quoris_types::{LogIndex, LogPosition};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use crate::all_nodes::{merge, reply_bytes_max};
 use crate::declare::{NodeCommand, NodeCx, Scope};
@@ -88,7 +89,7 @@ fn wait(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     }
     cx.defer(async move |cx| {
         let wait = wait_for_followers(cx.server, cx.session, numreplicas, deadline);
-        unless_unblocked(cx.session, wait).await?;
+        unless_unblocked(cx.session, wait.map(Ok)).await?;
         let acked = followers_with_last_write(cx.server, cx.session);
         cx.reply(|reply| reply.integer(acked))
     })
@@ -104,32 +105,52 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let numreplicas = parse_i64(&args[2]).filter(|count| *count >= 0);
     let numreplicas = numreplicas.ok_or(error::MUST_BE_POSITIVE)?;
     let deadline = parse_deadline(&args[3])?;
-    if numlocal > 0 && cx.gateway.config.borrow().is_in_memory() {
+    let own_shard = cx.gateway.cluster.view.shard_id();
+    let shards = if cx.spans_nodes() {
+        written_voters(cx.server, Some(cx.session))
+    } else {
+        BTreeMap::from([(own_shard, Vec::new())])
+    };
+    let (config, has_own_shard) = (cx.gateway.config.borrow(), shards.contains_key(&own_shard));
+    if numlocal > 0 && has_own_shard && config.is_in_memory() {
         return Err(node_error::WAITAOF_WITHOUT_AOF);
     }
+    // This node's configuration says nothing about other shards.
+    let own_always = !has_own_shard || config.syncs_every_write();
+    drop(config);
     if cx.session.in_exec.get() {
-        let fsync_always = cx.gateway.config.borrow().syncs_every_write();
+        let fsync_always = own_always && shards.keys().all(|shard| *shard == own_shard);
         write_synced(cx, fsync_always, fsync_always, reply);
         return Ok(Outcome::Done);
     }
     cx.defer(async move |cx| {
         // Only with `always` does a replicated entry imply a synced one. Otherwise the followers'
         // sync progress is unknown.
-        let fsync_always = cx.gateway.config.borrow().syncs_every_write();
-        let is_synced = Cell::new(fsync_always);
+        let (fsync_always, is_synced) = (Cell::new(false), Cell::new(false));
+        let sync = async {
+            let others = shards.iter().filter(|(shard, _)| **shard != own_shard);
+            let others = others.map(|(_, voters)| ask_quorum(cx.server, voters, false));
+            fsync_always.set(own_always && !try_join_all(others).await?.contains(&false));
+            is_synced.set(fsync_always.get() || numlocal > 0 && sync_writes(cx, &shards).await?);
+            Ok::<_, error::CommandError>(())
+        };
         let wait = async {
-            if fsync_always {
-                return wait_for_followers(cx.server, cx.session, numreplicas, deadline).await;
+            tokio::select! {
+                biased;
+                result = sync => result?,
+                () = sleep_until_deadline(deadline) => {}
             }
-            is_synced.set(numlocal > 0 && sync_writes(cx, deadline).await);
-            // No follower is ever counted, so `numreplicas > 0` waits for the whole timeout, or
-            // forever if there is none.
-            if numreplicas > 0 || numlocal > 0 && !is_synced.get() {
+            if fsync_always.get() {
+                wait_for_followers(cx.server, cx.session, numreplicas, deadline).await;
+            } else if numreplicas > 0 || numlocal > 0 && !is_synced.get() {
+                // No follower is ever counted, so `numreplicas > 0` waits for the whole timeout, or
+                // forever if there is none.
                 sleep_until_deadline(deadline).await;
             }
+            Ok(())
         };
         unless_unblocked(cx.session, wait).await?;
-        cx.reply(|reply| write_synced(cx, is_synced.get(), fsync_always, reply))
+        cx.reply(|reply| write_synced(cx, is_synced.get(), fsync_always.get(), reply))
     })
 }
 
@@ -146,40 +167,45 @@ fn parse_deadline(arg: &[u8]) -> Result<Option<Instant>> {
     Ok((millis > 0).then(|| Instant::now() + Duration::from_millis(millis.min(TIMEOUT_MS_MAX))))
 }
 
-/// Syncs a log that has the client's writes. Returns `false` on failure or if the deadline passes
-/// first.
-async fn sync_writes(cx: &NodeCx<'_>, deadline: Option<Instant>) -> bool {
-    let sync = async {
-        if !cx.spans_nodes() {
-            return cx.server.shard.group().sync().await.is_ok();
-        }
-        let shards = written_voters(cx.server, Some(cx.session));
-        join_all(shards.iter().map(|voters| sync_quorum(cx.server, voters))).await;
-        true
-    };
-    match deadline {
-        Some(deadline) => timeout_at(deadline, sync).await == Ok(true),
-        None => sync.await,
+/// Syncs a log that has the client's writes, in each of `shards`. Returns `false` on failure.
+async fn sync_writes(cx: &NodeCx<'_>, shards: &BTreeMap<ShardId, Vec<NodeId>>) -> Result<bool> {
+    if !cx.spans_nodes() {
+        return Ok(cx.server.shard.group().sync().await.is_ok());
     }
+    try_join_all(shards.values().map(|voters| ask_quorum(cx.server, voters, true))).await?;
+    Ok(true)
 }
 
-/// Waits until a quorum has synced its logs. One of those has every acknowledged write, whichever
-/// node is the leader.
-async fn sync_quorum(server: &Server, voters: &[NodeId]) {
+/// Returns whether a quorum has synced its logs. One of those has every acknowledged write,
+/// whichever node is the leader.
+///
+/// With `syncs`, it has them sync and waits for that, or fails if the shard has no persistence.
+/// Otherwise only the nodes that sync every write count.
+async fn ask_quorum(server: &Server, voters: &[NodeId], syncs: bool) -> Result<bool> {
     let (cluster, limit) = (&server.gateway.cluster, reply_bytes_max(&server.gateway));
-    let command = &RemoteCommand::new(["waitaof", "1", "0", "0"].map(str::as_bytes), limit);
-    let try_sync = &async |node| {
+    let numlocal = if syncs { "1" } else { "0" };
+    let command = &RemoteCommand::new(["waitaof", numlocal, "0", "0"].map(str::as_bytes), limit);
+    let try_ask = &async |node| {
         if node == cluster.view.local_id() {
-            return server.shard.group().sync().await.is_ok();
+            return server.shard.group().sync().await.ok().map(|()| Ok(true));
         }
-        command.run(cluster, node).await.is_ok_and(|reply| merge::integer_at(&reply, 0) == 1)
+        let reply = command.run(cluster, node).await.ok()?;
+        if reply.as_error() == Some(node_error::WAITAOF_WITHOUT_AOF.as_str()) {
+            return Some(Err(node_error::WAITAOF_WITHOUT_AOF));
+        }
+        let is_synced = merge::integer_at(&reply, 0) == 1;
+        (is_synced || !syncs && reply.as_error().is_none()).then_some(Ok(is_synced))
     };
-    let syncs = voters.iter().map(|node| async move {
-        while !try_sync(*node).await {
+    let answers = voters.iter().map(|node| async move {
+        loop {
+            if let Some(answer) = try_ask(*node).await {
+                return answer;
+            }
             sleep(cluster.peers.timing().ping_interval()).await;
         }
     });
-    syncs.collect::<FuturesUnordered<_>>().take(voters.len() / 2 + 1).count().await;
+    let quorum = answers.collect::<FuturesUnordered<_>>().take(voters.len() / 2 + 1);
+    quorum.try_all(std::future::ready).await
 }
 
 async fn sleep_until_deadline(deadline: Option<Instant>) {
@@ -204,11 +230,11 @@ async fn wait_for_followers(
 }
 
 /// Awaits `wait` unless `CLIENT UNBLOCK` interrupts it, either like a timeout or with an error.
-async fn unless_unblocked(session: &Session, wait: impl Future<Output = ()>) -> Result<()> {
+async fn unless_unblocked(session: &Session, wait: impl Future<Output = Result<()>>) -> Result<()> {
     let (unblock, unblocked) = oneshot::channel();
     session.unblock.set(Some(unblock));
     let error = tokio::select! {
-        () = wait => None,
+        result = wait => result.err(),
         error = unblocked => error.ok().flatten(),
     };
     session.unblock.take();
@@ -230,16 +256,16 @@ fn followers_with_last_write(server: &Server, session: &Session) -> i64 {
 /// port reports this number as the result of `WAIT` and as `connected_slaves`, so that neither
 /// changes when a minority fails.
 pub(super) fn quorum_followers(server: &Server, session: Option<&Session>) -> usize {
-    written_voters(server, session).iter().map(|voters| voters.len() / 2).min().unwrap_or(0)
+    written_voters(server, session).values().map(|voters| voters.len() / 2).min().unwrap_or(0)
 }
 
 /// The voters of each shard to which a standalone client has written, or else of all shards.
-fn written_voters(server: &Server, session: Option<&Session>) -> Vec<Vec<NodeId>> {
+fn written_voters(server: &Server, session: Option<&Session>) -> BTreeMap<ShardId, Vec<NodeId>> {
     let (cluster, topology) = (&server.gateway.cluster, server.gateway.cluster.view.topology());
     let is_written = |shard: &Shard| session.is_some_and(|it| it.has_written_to(shard.id));
     let has_written = topology.shards().iter().any(is_written);
     let shards = topology.shards().iter().filter(|shard| !has_written || is_written(shard));
-    shards.map(|shard| cluster.leaders.voters_of(shard)).collect()
+    shards.map(|shard| (shard.id, cluster.leaders.voters_of(shard))).collect()
 }
 
 fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
