@@ -4,10 +4,10 @@
 
 #![expect(unsafe_code, reason = "implements Lua C functions that use the raw stack")]
 
-use std::ffi::{CStr, c_int};
+use std::ffi::{CStr, c_int, c_void};
 
 use mlua::ffi::{self, lua_State};
-use mlua::{Function, Lua, Result, Table};
+use mlua::{Function, LightUserData, Lua, MultiValue, Result, Table, Value};
 
 use crate::values::push_string;
 use crate::vm::{lua_outofmemory, lua_setreadonly, script_location};
@@ -117,6 +117,18 @@ pub(crate) fn guard(lua: &Lua, raw: Function) -> Result<Function> {
     unsafe { lua.exec_raw(raw, |state| ffi::lua_pushcclosure(state, guarded, 1)) }
 }
 
+/// The address that marks the results of [`spread`].
+fn spread_marker() -> *mut c_void {
+    static MARKER: u8 = 0;
+    (&raw const MARKER).cast_mut().cast()
+}
+
+/// The results for which a [guarded](guard) function returns the first `count` elements of `table`.
+pub(crate) fn spread(table: Table, count: usize) -> MultiValue {
+    let marker = Value::LightUserData(LightUserData(spread_marker()));
+    MultiValue::from_iter([marker, Value::Number(count as f64), Value::Table(table)])
+}
+
 unsafe extern "C-unwind" fn guarded(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this with a valid state, only the arguments on the stack, and space for
     // `LUA_MINSTACK` more values. Every index below refers to a pushed value.
@@ -125,6 +137,18 @@ unsafe extern "C-unwind" fn guarded(state: *mut lua_State) -> c_int {
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
         ffi::lua_insert(state, 1);
         match ffi::lua_pcall(state, args, ffi::LUA_MULTRET, 0) {
+            ffi::LUA_OK if ffi::lua_touserdata(state, 2) == spread_marker() => {
+                let count = ffi::lua_tonumber(state, 3) as c_int;
+                ffi::lua_replace(state, 1);
+                ffi::lua_settop(state, 1);
+                if ffi::lua_checkstack(state, count) != 0 {
+                    for index in 1..=count {
+                        ffi::lua_rawgeti(state, 1, index.into());
+                    }
+                    return count;
+                }
+                push_string(state, b"stack overflow");
+            }
             ffi::LUA_OK if ffi::lua_toboolean(state, 1) != 0 => return ffi::lua_gettop(state) - 1,
             ffi::LUA_OK => ffi::lua_settop(state, 2),
             ffi::LUA_ERRMEM => lua_outofmemory(state),

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, MultiValue, Result, Table, Value};
 
-use crate::builtins::guard;
+use crate::builtins::{guard, spread};
 use crate::meter::{AbortReason, Meter};
 use crate::values::error_table;
 
@@ -19,9 +19,10 @@ use crate::values::error_table;
 const VALUE_STEPS: usize = 20;
 /// A function is charged for its string arguments in advance, at this rate.
 const ARG_BYTES_PER_STEP: usize = 16;
-/// The maximum number of values that one call returns. Lua's stack holds 8,000, and `mlua` needs
-/// some of them.
-const RESULTS_MAX: usize = 7900;
+/// The number of values that the stack of a C function holds, which limits its results in Redis.
+const STACK_SLOTS: usize = 8000;
+/// The number of [`Results`] that are held outside a table.
+const DIRECT_RESULTS_MAX: usize = 1000;
 
 /// An error from a library function.
 #[derive(derive_more::From)]
@@ -103,6 +104,62 @@ pub(crate) fn function(
         Ok(MultiValue::from_iter([Value::Boolean(false), error.unwrap_or(Value::Nil)]))
     })?;
     guard(lua, raw)
+}
+
+/// The results of a function that can return as many as fit on the stack.
+///
+/// `mlua` needs some slots of that stack, and keeps every string and table that Rust holds on
+/// another one of the same size. Long lists therefore pass through a table.
+#[derive(Default)]
+struct Results {
+    table: Option<Table>,
+    /// The number of values in `table`, which may be nil.
+    stored: usize,
+    /// The values that follow those.
+    recent: Vec<Value>,
+}
+
+impl Results {
+    fn len(&self) -> usize {
+        self.stored + self.recent.len()
+    }
+
+    fn push(&mut self, lua: &Lua, value: Value) -> Result<()> {
+        if self.recent.len() == DIRECT_RESULTS_MAX {
+            let table = self.table.take().map_or_else(|| lua.create_table(), Ok)?;
+            self.move_to(&table)?;
+            self.table = Some(table);
+        }
+        self.recent.push(value);
+        Ok(())
+    }
+
+    /// Removes the value of the last [`Results::push`].
+    fn pop(&mut self) -> Option<Value> {
+        self.recent.pop()
+    }
+
+    fn replace_first(&mut self, value: Value) -> Result<()> {
+        match &self.table {
+            Some(table) => table.raw_set(1, value)?,
+            None => self.recent[0] = value,
+        }
+        Ok(())
+    }
+
+    fn move_to(&mut self, table: &Table) -> Result<()> {
+        for value in self.recent.drain(..) {
+            self.stored += 1;
+            table.raw_set(self.stored, value)?;
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> NativeResult {
+        let Some(table) = self.table.take() else { return Ok(self.recent.into_iter().collect()) };
+        self.move_to(&table)?;
+        Ok(spread(table, self.stored))
+    }
 }
 
 /// Wraps a single return value.

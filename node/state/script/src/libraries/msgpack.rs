@@ -5,7 +5,8 @@
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{
-    NativeError, NativeFn, NativeResult, RESULTS_MAX, VALUE_STEPS, as_number, single_result,
+    NativeError, NativeFn, NativeResult, Results, STACK_SLOTS, VALUE_STEPS, as_number,
+    single_result,
 };
 use crate::api::{integer_arg, string_arg};
 use crate::buffer::Buffer;
@@ -161,19 +162,22 @@ fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> Na
         return Err(format!("Start offset {offset} greater than input length {len}.").into());
     };
     let limit = if decodes_all { usize::MAX } else { limit as usize };
-    let mut values: Vec<Value> = Vec::new();
-    while !rest.is_empty() && values.len() < limit {
-        if values.len() == RESULTS_MAX {
+    let mut results = Results::default();
+    if !decodes_all {
+        results.push(lua, Value::Nil)?;
+    }
+    while !rest.is_empty() && results.len() - usize::from(!decodes_all) < limit {
+        // The input takes one slot.
+        if results.len() + 1 == STACK_SLOTS {
             return Err(TOO_MANY_RESULTS.into());
         }
-        values.push(decode(lua, meter, &mut rest, 0)?);
+        results.push(lua, decode(lua, meter, &mut rest, 0)?)?;
     }
-    let mut results: MultiValue = values.into_iter().collect();
     if !decodes_all {
         let next = if rest.is_empty() { -1.0 } else { (len - rest.len()) as f64 };
-        results.push_front(Value::Number(next));
+        results.replace_first(Value::Number(next))?;
     }
-    Ok(results)
+    results.finish()
 }
 
 const MISSING_BYTES: &str = "Missing bytes in input.";

@@ -4,7 +4,7 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use super::{NativeError, NativeFn, NativeResult, RESULTS_MAX, single_result};
+use super::{NativeError, NativeFn, NativeResult, Results, STACK_SLOTS, single_result};
 use crate::api::{bad_argument, integer_arg, number_arg, string_arg};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
@@ -172,28 +172,32 @@ fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
     }
     let too_short = || NativeError::Message(bad_argument(2, "unpack", "data string too short"));
     let mut position = from as usize - 1;
-    let mut results: Vec<Value> = Vec::new();
+    let mut results = Results::default();
     while let Some((option, mut size)) = format.next_option()? {
         position += format.padding(position, option, size);
         let item = data.get(position..).and_then(|rest| rest.get(..size)).ok_or_else(too_short)?;
-        if results.len() == RESULTS_MAX {
+        // Room for this item and for the final position.
+        if args.len() + results.len() + 2 > STACK_SLOTS {
             return Err("stack overflow (too many results)".into());
         }
         match option {
             _ if is_integer(option) => {
                 let bytes = format.apply_byte_order(item.to_vec());
-                results.push(Value::Number(decode_integer(&bytes, option.is_ascii_lowercase())));
+                results.push(
+                    lua,
+                    Value::Number(decode_integer(&bytes, option.is_ascii_lowercase())),
+                )?;
             }
             b'x' => {}
             b'f' => {
                 let bytes = format.apply_byte_order(item.to_vec());
                 let value = f32::from_le_bytes(bytes.try_into().expect("a float has four bytes"));
-                results.push(Value::Number(value.into()));
+                results.push(lua, Value::Number(value.into()))?;
             }
             b'd' => {
                 let bytes = format.apply_byte_order(item.to_vec());
                 let value = f64::from_le_bytes(bytes.try_into().expect("a double has eight bytes"));
-                results.push(Value::Number(value));
+                results.push(lua, Value::Number(value))?;
             }
             b'c' => {
                 if size == 0 {
@@ -202,21 +206,21 @@ fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
                 }
                 let rest = &data[position..];
                 let chunk = rest.get(..size).ok_or_else(too_short)?;
-                results.push(Value::String(lua.create_string(chunk)?));
+                results.push(lua, Value::String(lua.create_string(chunk)?))?;
             }
             b's' => {
                 let rest = &data[position..];
                 let end = rest.iter().position(|byte| *byte == 0);
                 let end = end.ok_or("unfinished string in data")?;
-                results.push(Value::String(lua.create_string(&rest[..end])?));
+                results.push(lua, Value::String(lua.create_string(&rest[..end])?))?;
                 size = end + 1;
             }
             _ => format.apply_control(option, "unpack")?,
         }
         position += size;
     }
-    results.push(Value::Number((position + 1) as f64));
-    Ok(results.into_iter().collect())
+    results.push(lua, Value::Number((position + 1) as f64))?;
+    results.finish()
 }
 
 /// Decodes a little-endian integer.
