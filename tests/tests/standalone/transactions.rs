@@ -253,6 +253,26 @@ fn a_change_of_functions_cannot_be_repeated_through_another_shard() {
 }
 
 #[test]
+fn a_gateway_runs_no_script_that_redis_would_not_have_cached() {
+    const CALL: &str = "EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 1";
+    let cluster = start(2, 3, &[]);
+    let client = &mut connect(&cluster, cluster.followers_of("a")[0]);
+    let other = &mut connect(&cluster, cluster.leader_of("b"));
+    let sha = client.call("EVAL \"return redis.sha1hex('return (')\" 0");
+    let replies = client.call(&format!("EVAL 'return (' 1 a; EVALSHA {sha} 1 b"));
+    assert!(replies.contains("compiling") && replies.contains("; NOSCRIPT"), "{replies}");
+    let replies = client.call(&format!("EVAL 'return 1' 2 a; {CALL} b"));
+    assert!(replies.starts_with("ERR") && replies.contains("; NOSCRIPT"), "{replies}");
+    // The transaction flushes only the shard of `b`. The gateway's replica lags behind the other
+    // flush.
+    for flush in ["MULTI; SET b 1; SCRIPT FLUSH; EXEC", "SCRIPT FLUSH"].repeat(10) {
+        assert_eq!(client.call(&format!("EVAL 'return 1' 1 a; {CALL} b")), "1; 1");
+        other.call(flush);
+        assert!(client.call(&format!("{CALL} b")).starts_with("NOSCRIPT"), "{flush}");
+    }
+}
+
+#[test]
 fn a_failed_flush_keeps_the_scripts_of_the_gateway() {
     let cluster = start(3, 1, &[]);
     let client = &mut connect(&cluster, 0);

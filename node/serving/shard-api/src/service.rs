@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use quoris_engine::keyspace::Placement;
-use quoris_engine::scripting::EvaluatedScripts;
+use quoris_engine::scripting::{EvaluatedScripts, Script};
 use quoris_engine::sessions::{SessionChange, SessionTable};
 use quoris_engine::transactions::Record;
 use quoris_engine::{
@@ -189,6 +189,9 @@ pub trait Reads {
 
     /// Returns the scripts that this node has forwarded, or `None` while an entry is being applied.
     fn evaluated_scripts(&self) -> Option<Rc<EvaluatedScripts>>;
+
+    /// Whether a script compiles. It is not cached.
+    fn compiles(&self, script: &Rc<Script>) -> bool;
 
     /// Whether keys are removed in the background when they expire.
     fn expires_actively(&self) -> bool;

@@ -91,6 +91,15 @@ impl LuaHost {
     }
 }
 
+/// Whether `script` compiles within `memory_bytes`. It uses an interpreter of its own and needs no
+/// fiber, so a step limit takes the place of `SCRIPT KILL`.
+pub fn compiles(script: &Rc<Script>, memory_bytes: usize) -> bool {
+    const STEPS_MAX: u64 = 10_000_000;
+    let mut host = LuaHost::new();
+    host.set_memory_limit(memory_bytes);
+    host.execute(script, STEPS_MAX, |interpreter| interpreter.check_syntax(script)).is_ok()
+}
+
 impl ScriptHost for LuaHost {
     fn set_memory_limit(&mut self, bytes: usize) {
         self.limits.memory_bytes = bytes;

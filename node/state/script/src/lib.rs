@@ -69,4 +69,4 @@ mod values;
 mod vm;
 
 pub use fiber::{Fiber, FiberControl};
-pub use host::LuaHost;
+pub use host::{LuaHost, compiles};

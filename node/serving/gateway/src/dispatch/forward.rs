@@ -10,7 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use quoris_engine::scripting::Script;
 use quoris_engine::spec::{Group, ScriptRole, Traits};
-use quoris_engine::{Args, Run};
+use quoris_engine::{Args, Run, error, options};
 use quoris_forwarding::gateway::{Client, Effect, ForwardedTransaction, Part, UnitKind};
 use quoris_resp::{encode_command, parse_i64};
 use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
@@ -74,6 +74,12 @@ impl Runner<'_> {
         if parsed.end - parsed.start > Client::UNIT_BYTES_MAX {
             return Some(self.reject(entry, &node_error::TOO_LARGE_TO_FORWARD, output));
         }
+        if entry.has_role(ScriptRole::Flushes)
+            && options::check_flush_mode(&args, 2, error::SYNTAX).is_ok()
+            && let Some(step) = self.flush_gateways()
+        {
+            return Some(step);
+        }
         if is_pipelined && !self.has_joined_batch {
             client.borrow_mut().reserve(input.len() - parsed.start);
         }
@@ -113,8 +119,10 @@ impl Runner<'_> {
             || self.gateway.cluster.view.topology().colocation().database_slot(db).is_some();
         match entry.command.spec.script_role {
             _ if is_on_one_shard || self.session.has_script_flush.get() => {}
-            Some(ScriptRole::RunsSource) => scripts.insert(&args[1]),
-            Some(ScriptRole::RunsDigest) => return scripts.find(&args[1]),
+            Some(ScriptRole::RunsSource) => scripts.insert(args),
+            Some(ScriptRole::RunsDigest) => {
+                return scripts.find(&args[1], |script| self.gateway.service.compiles(script));
+            }
             _ => {}
         }
         None
@@ -153,6 +161,31 @@ impl Runner<'_> {
             return Some(WAIT_FOR_REPLIES);
         }
         self.wait_until_applied(&self.gateway.script_flush_index)
+    }
+
+    /// Parks a `SCRIPT FLUSH` until all gateways have dropped the scripts that they inline.
+    ///
+    /// A gateway also does that when its replica applies the flush. But a follower does so after the
+    /// reply, and a transaction flushes only one shard.
+    #[cold]
+    fn flush_gateways(&self) -> Option<StepResult> {
+        let progress = &self.session.waits.gateways_flushed;
+        if self.gateway.routing.is_single_shard() || progress.get() == Some(true) {
+            progress.set(None);
+            return None;
+        }
+        if self.has_joined_batch {
+            return Some(WAIT_FOR_REPLIES);
+        }
+        if progress.replace(Some(false)).is_none() {
+            let (gateway, session) = (Rc::clone(self.gateway), Rc::clone(self.session));
+            self.gateway.tasks.spawn(async move {
+                super::remote::flush_inlined_scripts(&gateway).await;
+                session.waits.gateways_flushed.set(Some(true));
+                gateway.parked.resume_leaderless();
+            });
+        }
+        Some(StepResult::ParkAndRetry(ConnectionState::CatchUp))
     }
 
     /// Parks a command until the local replica has applied `index`, which a timeout resets.
@@ -289,6 +322,12 @@ impl Runner<'_> {
             !(is_local || has_checks || has_barrier || client.borrow().keeps_watches());
         let pauses = (transaction.writes(), transaction.pauses_as_write);
         if let Some(step) = self.wait_to_forward(may_follow, pauses) {
+            return step;
+        }
+        if transaction.has_scripts
+            && self.has_queued(|_, it| it.has_role(ScriptRole::Flushes))
+            && let Some(step) = self.flush_gateways()
+        {
             return step;
         }
         let is_too_large = transaction.bytes() > Client::UNIT_BYTES_MAX;

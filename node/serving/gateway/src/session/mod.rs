@@ -186,6 +186,9 @@ pub struct Activity {
 pub(crate) struct Waits {
     /// When its next command started waiting for a leader.
     pub(crate) leaderless_since: Cell<Option<Instant>>,
+    /// Its next command is a `SCRIPT FLUSH` that has been sent to all gateways, and whether they have
+    /// answered.
+    pub(crate) gateways_flushed: Cell<Option<bool>>,
     /// Its next command has passed a memory admission check only because its wait timed out.
     pub(crate) is_admission_overdue: Cell<bool>,
     /// When its next command, a read whose reply did not fit into memory, runs again.

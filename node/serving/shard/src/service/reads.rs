@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use quoris_engine::commands::sort_pattern_acl_error;
-use quoris_engine::scripting::EvaluatedScripts;
+use quoris_engine::scripting::{EvaluatedScripts, Script};
 use quoris_engine::spec::Group;
 use quoris_engine::{Args, KeyHasher, KeyState, PrefetchTarget, ReadParams, Result};
 use quoris_resp::Writer;
@@ -88,6 +88,10 @@ impl<F: Frontend> Reads for Service<F> {
 
     fn evaluated_scripts(&self) -> Option<Rc<EvaluatedScripts>> {
         Some(self.engine.try_metadata().ok()?.evaluated_scripts())
+    }
+
+    fn compiles(&self, script: &Rc<Script>) -> bool {
+        quoris_script::compiles(script, self.accountant.script_memory_limit())
     }
 
     fn expires_actively(&self) -> bool {

@@ -10,9 +10,11 @@
 
 use alloc::rc::Rc;
 use alloc::vec::Vec;
-use core::cell::{Cell, RefCell};
+use core::cell::{Cell, OnceCell, RefCell};
 
-use super::{Script, ScriptFlags, Sha};
+use super::{Script, ScriptFlags, ScriptParams, Sha};
+use crate::command::Args;
+use crate::error::NOT_INTEGER;
 use indexmap::IndexMap;
 
 /// Maximum number of cached `EVAL` scripts.
@@ -48,6 +50,8 @@ pub(crate) struct CachedScript {
     pub is_pinned: bool,
     /// Sequence number of the last use on this node. Not replicated.
     last_use: Cell<u64>,
+    /// Whether it compiles, once [`EvaluatedScripts::find`] has checked that.
+    compiles: OnceCell<bool>,
 }
 
 /// Scripts by SHA-1, in insertion order.
@@ -148,8 +152,8 @@ impl ScriptCache {
         self.may_have_no_writes_script |= script.flags.has(ScriptFlags::NO_WRITES);
         let last_use = Cell::new(self.next_use());
         self.source_bytes += script.source.len();
-        let replaced =
-            self.scripts.insert(script.sha, CachedScript { script, is_pinned, last_use });
+        let cached = CachedScript { script, is_pinned, last_use, compiles: OnceCell::new() };
+        let replaced = self.scripts.insert(cached.script.sha, cached);
         self.source_bytes -= replaced.map_or(0, |cached| cached.script.source.len());
     }
 
@@ -167,10 +171,12 @@ impl ScriptCache {
 pub struct EvaluatedScripts(RefCell<ScriptCache>);
 
 impl EvaluatedScripts {
-    /// Ignores a source that has an invalid shebang, or is larger than the whole cache.
-    pub fn insert(&self, source: &[u8]) {
-        let mut cache = self.0.borrow_mut();
+    /// Adds the script of an `EVAL`, unless its shebang or `numkeys` is invalid, or it is larger than
+    /// the whole cache.
+    pub fn insert(&self, eval: &Args<'_>) {
+        let (mut cache, source) = (self.0.borrow_mut(), eval.get(1));
         if source.len() <= EVAL_BYTES_MAX
+            && ScriptParams::parse(*eval, NOT_INTEGER).is_ok()
             && cache.touch(&Sha::digest(source)).is_none()
             && let Ok(script) = Script::new(source)
         {
@@ -178,12 +184,19 @@ impl EvaluatedScripts {
         }
     }
 
-    /// Looks up a SHA-1 in hexadecimal.
-    pub fn find(&self, sha: &[u8]) -> Option<Rc<Script>> {
-        self.0.borrow().touch(&Sha::parse(sha)?)
+    /// Looks up a SHA-1 in hexadecimal. A script counts only if it `compiles`, which is checked at
+    /// its first lookup, because most scripts never have one.
+    pub fn find(
+        &self,
+        sha: &[u8],
+        compiles: impl FnOnce(&Rc<Script>) -> bool,
+    ) -> Option<Rc<Script>> {
+        let (cache, sha) = (self.0.borrow(), Sha::parse(sha)?);
+        let script = cache.touch(&sha)?;
+        cache.scripts[&sha].compiles.get_or_init(|| compiles(&script)).then_some(script)
     }
 
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         self.0.take();
     }
 }

@@ -210,6 +210,7 @@ fn load_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
 fn flush_local(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     options::check_flush_mode(&args, 2, INVALID_FLUSH_MODE)?;
     cx.scripting.local_cache.take();
+    cx.scripting.evaluated.clear();
     reply.ok();
     Ok(())
 }
