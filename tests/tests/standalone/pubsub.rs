@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use quoris_tests::client::RespConnection;
 use quoris_tests::node::Node;
+use quoris_tests::wait;
 use tokio::time::Instant;
 
 use super::{Client, Shard};
@@ -80,4 +82,27 @@ fn broken_stream_is_replayed_or_closes_the_subscribers_with_a_gap() {
     assert_eq!(news.read(2), "[message news 1]; [message news 3]");
     assert_eq!(late.read(1), "[message late 2]");
     bulk.assert_closed();
+}
+
+#[test]
+fn a_node_that_has_just_started_counts_subscribers_and_is_counted() {
+    let mut shard = Shard::start(&[]);
+    let mut other = shard.connect_to(shard.leader);
+    let mut old_subscriber = shard.connect_to(shard.leader);
+    old_subscriber.call("SUBSCRIBE old");
+    let node = &mut shard.cluster.nodes[shard.gateway];
+    for round in 0..4 {
+        node.kill();
+        node.spawn();
+        let address = node.standalone_address();
+        let mut client =
+            Client(wait::until("the port is open", || RespConnection::connect(address).ok()));
+        if round % 2 == 0 {
+            assert_eq!(client.call("PUBLISH old hello"), "1");
+            assert_eq!(old_subscriber.read(1), "[message old hello]");
+        } else {
+            client.wait_for("SUBSCRIBE new", "[subscribe new 1]");
+            assert_eq!(other.call("PUBLISH new hello"), "1");
+        }
+    }
 }

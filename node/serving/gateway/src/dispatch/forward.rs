@@ -57,6 +57,7 @@ impl Runner<'_> {
             // A script across shards runs on its gateway, which need not be a leader.
             _ if self.state.is_running_script && entry.has_role(ScriptRole::Kills) => return None,
             _ if entry.runs_on_leader() => UnitKind::Node,
+            _ if entry.command.spec.group == Group::PubSub => return self.wait_for_subscriptions(),
             _ => return self.wait_for_own_writes(entry),
         };
         let is_pipelined = matches!(kind, UnitKind::Read | UnitKind::Write);
@@ -152,6 +153,14 @@ impl Runner<'_> {
             return None;
         }
         self.wait_until_applied(&self.session.last_write_index)
+    }
+
+    /// Parks a pub/sub command until a node that has just started knows the subscriptions of its
+    /// peers, and they know its own.
+    fn wait_for_subscriptions(&self) -> Option<StepResult> {
+        let reason =
+            if self.has_joined_batch { ConnectionState::Batch } else { ConnectionState::CatchUp };
+        self.gateway.pubsub.is_connecting(self.now).then_some(StepResult::ParkAndRetry(reason))
     }
 
     /// Parks a scripting command until the local replica has applied the last `SCRIPT FLUSH` of
@@ -304,6 +313,9 @@ impl Runner<'_> {
         // see the effect of node commands such as `SELECT`.
         let has_barrier = self.is_barrier(transaction);
         let publishes = self.has_queued(|_, it| it.pipelining == Pipelining::AfterCommit);
+        if publishes && let Some(step) = self.wait_for_subscriptions() {
+            return step;
+        }
         // A message in the log would precede every change of the client's own subscriptions.
         let logs_messages = publishes
             && transaction.writes()

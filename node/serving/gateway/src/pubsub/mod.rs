@@ -57,6 +57,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quoris_cluster::Cluster;
 use quoris_proto::pubsub as wire;
+use quoris_topology::format::Liveness;
 use quoris_types::{LogIndex, RaftId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -99,6 +100,7 @@ pub struct PubSub {
     queue_bytes_max: usize,
     cluster: Rc<Cluster>,
     redis_replicas: Rc<dyn RedisReplicas>,
+    started_at: Instant,
 }
 
 impl PubSub {
@@ -119,7 +121,22 @@ impl PubSub {
             queue_bytes_max,
             cluster,
             redis_replicas,
+            started_at: Instant::now(),
         }
+    }
+
+    /// Whether this node has just started, and has yet to exchange subscriptions with a live peer.
+    /// Until then, neither of the two can count the subscribers of the other.
+    pub(crate) fn is_connecting(&self, now: Instant) -> bool {
+        let Cluster { view, monitor, peers, .. } = &*self.cluster;
+        let is_connected = |id| {
+            self.peers.borrow().get(&id).is_some_and(|it| it.borrow().knows_interest())
+                && self.hub.sources.borrow().get(&id).is_some_and(|it| it.borrow().has_stream())
+        };
+        now < self.started_at + peers.timing().leaderless_timeout()
+            && view.peer_ids().into_iter().any(|node| {
+                !is_connected(node.raft_id()) && monitor.health_of(node).liveness == Liveness::Alive
+            })
     }
 
     /// The memory of the subscriptions of other nodes, and of the messages that their queues share.

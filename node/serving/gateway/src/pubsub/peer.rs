@@ -143,6 +143,10 @@ impl Peer {
         Peer { acks, log_index: 0, log_acks, epoch, queue, filtered, generation: 0, stream }
     }
 
+    pub(super) fn knows_interest(&self) -> bool {
+        self.stream.interest.is_some()
+    }
+
     pub(super) fn interest_bytes(&self) -> usize {
         self.stream.name_bytes
     }
