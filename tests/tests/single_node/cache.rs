@@ -209,3 +209,22 @@ fn a_write_waits_for_the_memory_of_flushed_keys() {
     assert!(call(&["SET", "key", "1"]).starts_with("OOM"));
     assert_eq!([call(&["FLUSHALL"]), call(&["SET", "key", "1"])], ["OK", "OK"]);
 }
+
+#[test]
+fn lfu_counts_every_access_of_a_pipeline() {
+    const ACCESSES: usize = 20_000;
+    let node = Node::start(&["--maxmemory-policy", "allkeys-lfu", "--appendfsync", "no"]);
+    let mut client = RespConnection::connect(node.address()).unwrap();
+    for (create, access) in
+        [("SET key 1", "GET key"), ("SET key 1", "SET key 1"), ("SADD key 1", "SADD key 1")]
+    {
+        // All commands of a transaction have the same time.
+        let accesses = format!("{access}\r\n").repeat(ACCESSES);
+        let commands = format!("DEL key\r\n{create}\r\nMULTI\r\n{accesses}EXEC\r\nECHO end\r\n");
+        client.send(commands.as_bytes()).unwrap();
+        client.read_through(b"end\r\n").unwrap();
+        let frequency = client.call(&["OBJECT", "FREQ", "key"]).unwrap().as_integer().unwrap();
+        // The mean is 68, with a standard deviation of 5.
+        assert!((40..100).contains(&frequency), "{access}: {frequency}");
+    }
+}

@@ -412,7 +412,7 @@ mod tests {
                     let entry = engine.keyspace.database(0).get(&key);
                     entry
                         .unwrap_or_else(|| panic!("hot key {name} was evicted"))
-                        .record_access(clock(now_ms));
+                        .record_access(clock(now_ms), || n);
                 }
                 let mut work = WorkBudget::with_limit(20_000);
                 let victims = engine.find_victims(policy, 1600, now_ms, &mut rng, &mut work);
@@ -440,7 +440,10 @@ mod tests {
                 let entries = engine.keyspace.database(db).entries_with_staged();
                 for entry in entries.filter(|it| round % 20 == 0 && !it.key().starts_with(b"key:"))
                 {
-                    entry.record_access(AccessClock { now_ms: NOW_MS, track_frequency: false });
+                    entry.record_access(
+                        AccessClock { now_ms: NOW_MS, track_frequency: false },
+                        || 0,
+                    );
                 }
                 let mut work = WorkBudget::with_limit(10_000);
                 for (db, name) in engine.find_victims(policy, 800, NOW_MS, &mut rng, &mut work).keys

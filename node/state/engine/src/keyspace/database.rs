@@ -25,7 +25,7 @@ use super::layout::Entry;
 use super::min_tree::MinTree;
 use super::prefetch;
 use super::table::{EntryLocation, SlotTable};
-use super::usage::AccessClock;
+use super::usage::{AccessClock, WriteSequence};
 use super::value::Content;
 use super::write_hooks::WriteHooks;
 use crate::keyspace::migration::UnservedSlots;
@@ -51,6 +51,7 @@ pub struct Database {
     key_count: usize,
     expiring_count: usize,
     blessed_count: usize,
+    pub(crate) write_sequence: WriteSequence,
     /// The sum of [`Entry::memory_bytes`] over all entries except `last_borrowed`.
     pub(super) entry_bytes: usize,
     /// The slot index and location of the entry that was last returned for modification. Its size
@@ -261,7 +262,7 @@ impl Database {
         let old_expiry = entry.expire_at_ms();
         let is_persistent = old_expiry.is_none() && expiry.at_ms().is_none();
         if is_persistent && self.hooks.is_none() && entry.overwrite_in_place(&content) {
-            entry.record_access(clock);
+            entry.record_access(clock, || self.write_sequence.advance());
             return (PriorState::Live, None);
         }
         let old_bytes = entry.memory_bytes();
@@ -270,7 +271,7 @@ impl Database {
             None => entry.overwrite(content),
             Some(hooks) => hooks.overwrite(key, entry, content, self.snapshot_mark),
         };
-        entry.record_access(clock);
+        entry.record_access(clock, || self.write_sequence.advance());
         let new_expiry = match expiry {
             Expiry::Keep if !expired => old_expiry,
             other => other.at_ms(),

@@ -338,17 +338,28 @@ impl Entry {
         self.set_rank(clock.rank(access));
     }
 
-    /// Records an access in the LRU/LFU metadata.
+    /// Records an access in the LRU/LFU metadata. Under LFU it calls `sequence`, which must return
+    /// another number for each access.
     #[inline]
-    pub fn record_access(&self, clock: usage::AccessClock) {
-        if !clock.is_unchanged(self.access()) || self.rank() != EvictionRank::default() {
-            self.update_access(clock);
+    pub fn record_access(&self, clock: usage::AccessClock, sequence: impl FnOnce() -> u64) {
+        if clock.track_frequency {
+            self.count_access(clock, sequence());
+        } else if self.access() != usage::lru_clock(clock.now_ms)
+            || self.rank() != EvictionRank::default()
+        {
+            self.set_last_use(clock.now_ms);
         }
     }
 
     #[inline(never)]
-    fn update_access(&self, clock: usage::AccessClock) {
-        let access = clock.after_access(self.access());
+    fn set_last_use(&self, now_ms: u64) {
+        self.set_access(usage::lru_clock(now_ms));
+        self.set_rank(EvictionRank::default());
+    }
+
+    #[inline(never)]
+    fn count_access(&self, clock: usage::AccessClock, sequence: u64) {
+        let access = clock.count(self.access(), sequence);
         self.set_access(access);
         self.set_rank(clock.rank(access));
     }

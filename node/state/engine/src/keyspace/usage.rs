@@ -15,6 +15,7 @@
 //! + 1), and each idle minute decrements it.
 
 use super::rank::EvictionRank;
+use crate::rng::Rng;
 
 /// Covers the 24 bits of LRU/LFU metadata.
 pub const ACCESS_MASK: u32 = (1 << 24) - 1;
@@ -44,20 +45,12 @@ impl AccessClock {
         }
     }
 
-    /// Returns the metadata after an access.
-    #[inline]
-    pub fn after_access(self, access: u32) -> u32 {
-        if !self.track_frequency {
-            return lru_clock(self.now_ms);
-        }
+    /// Returns the LFU metadata after an access. `sequence` must differ between the accesses of one
+    /// millisecond, which would otherwise all increment the counter or all leave it.
+    pub(super) fn count(self, access: u32, sequence: u64) -> u32 {
         let counter = u32::from(frequency(access, self.now_ms));
-        lfu_clock(self.now_ms) << 8 | log_increment(counter, self.now_ms ^ u64::from(access) << 32)
-    }
-
-    /// Whether an access now certainly leaves `access` as it is.
-    #[inline]
-    pub(super) fn is_unchanged(self, access: u32) -> bool {
-        !self.track_frequency && access == lru_clock(self.now_ms)
+        let rng = Rng::new(self.now_ms.rotate_left(32) ^ sequence);
+        lfu_clock(self.now_ms) << 8 | log_increment(counter, rng)
     }
 
     /// Returns the eviction rank of an entry that was just accessed.
@@ -83,6 +76,20 @@ impl AccessClock {
     }
 }
 
+/// Numbers the accesses of writes for [`AccessClock::count`]. The generator of the log entry cannot
+/// serve, because the results of commands depend on how often it has been used.
+#[derive(Debug, Default)]
+pub(crate) struct WriteSequence(u64);
+
+impl WriteSequence {
+    #[inline]
+    pub(crate) fn advance(&mut self) -> u64 {
+        // Downward, because reads count upward.
+        self.0 = self.0.wrapping_sub(1);
+        self.0
+    }
+}
+
 /// The seconds since the last use.
 pub fn idle_seconds(access: u32, now_ms: u64) -> u32 {
     lru_clock(now_ms).wrapping_sub(access) & ACCESS_MASK
@@ -94,20 +101,15 @@ pub fn frequency(access: u32, now_ms: u64) -> u8 {
     (access & 0xff).saturating_sub(idle_minutes) as u8
 }
 
-/// Increments the LFU counter with a probability that falls as it grows. `noise` is the source of
-/// randomness.
-fn log_increment(counter: u32, noise: u64) -> u32 {
-    if counter == 255 {
-        return counter;
-    }
+/// Increments the LFU counter with a probability that falls as it grows.
+fn log_increment(counter: u32, mut rng: Rng) -> u32 {
     let denominator = counter.saturating_sub(COUNTER_START) * LOG_FACTOR + 1;
-    let random = noise.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
-    counter + u32::from(random.is_multiple_of(u64::from(denominator)))
+    counter + u32::from(counter < 255 && rng.below(denominator as usize) == 0)
 }
 
 /// Returns the time in seconds, modulo 2^24.
 #[inline]
-fn lru_clock(now_ms: u64) -> u32 {
+pub(super) fn lru_clock(now_ms: u64) -> u32 {
     (now_ms / 1000) as u32 & ACCESS_MASK
 }
 
@@ -132,7 +134,7 @@ mod tests {
         let clock_at = |now_ms| AccessClock { now_ms, track_frequency: true };
         let mut access = clock_at(0).initial();
         for now_ms in 0..10_000 {
-            access = clock_at(now_ms).after_access(access);
+            access = clock_at(now_ms).count(access, 0);
         }
         let counter = frequency(access, 10_000);
         assert!((10..200).contains(&counter), "ten thousand uses gave {counter}");

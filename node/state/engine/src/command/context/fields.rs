@@ -131,10 +131,10 @@ impl WriteCx<'_> {
                 return self.get_mut::<T>(key);
             }
         }
-        let clock = self.clock();
+        let (clock, sequence) = (self.clock(), self.next_access());
         let entry =
             self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
-        entry.record_access(clock);
+        entry.record_access(clock, || sequence);
         entry.collection_mut().map(Some).ok_or(WRONG_TYPE)
     }
 
@@ -154,10 +154,10 @@ impl WriteCx<'_> {
                 return self.get_or_new::<T>(key);
             }
         }
-        let clock = self.clock();
+        let (clock, sequence) = (self.clock(), self.next_access());
         let entry =
             self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
-        entry.record_access(clock);
+        entry.record_access(clock, || sequence);
         entry.collection_mut().ok_or(WRONG_TYPE)
     }
 

@@ -118,7 +118,7 @@ impl<'e> ReadCx<'e> {
         };
         self.lookups.hits.set(self.lookups.hits.get() + 1);
         if self.updates_access {
-            entry.record_access(self.clock());
+            entry.record_access(self.clock(), || self.lookups.hits.get());
         }
         Some(entry)
     }

@@ -165,9 +165,9 @@ impl WriteCx<'_> {
     /// Returns the collection at `key` for modification.
     pub fn get_mut<T: Collection>(&mut self, key: &Key<'_>) -> Result<Option<&mut T>> {
         self.delete_if_expired(key);
-        let clock = self.clock();
+        let (clock, sequence) = (self.clock(), self.next_access());
         let Some(entry) = self.keyspace.database_mut(self.db).get_mut(key) else { return Ok(None) };
-        entry.record_access(clock);
+        entry.record_access(clock, || sequence);
         entry.collection_mut().map(Some).ok_or(WRONG_TYPE)
     }
 
@@ -176,6 +176,7 @@ impl WriteCx<'_> {
     pub fn get_or_new<T: Collection>(&mut self, key: &Key<'_>) -> Result<&mut T> {
         self.delete_if_expired(key);
         let (clock, interests, db) = (self.clock(), self.interests, self.db);
+        let sequence = self.next_access();
         let (effects, mut is_new) = (&mut *self.effects, false);
         let entry = self.keyspace.get_or_insert(db, key, || {
             is_new = true;
@@ -187,7 +188,7 @@ impl WriteCx<'_> {
             entry
         });
         if !is_new {
-            entry.record_access(clock);
+            entry.record_access(clock, || sequence);
         }
         entry.collection_mut().ok_or(WRONG_TYPE)
     }
@@ -244,10 +245,11 @@ impl WriteCx<'_> {
     fn resize_string(&mut self, key: &Key<'_>, len: usize, is_padded: bool) -> Result<&mut [u8]> {
         let old_len = self.string(key)?.map(StringRef::len);
         self.charge_string_growth(old_len.unwrap_or(0), len, is_padded)?;
+        let sequence = self.next_access();
         if old_len.is_none() {
             self.put_bytes(key, b"", Expiry::Clear);
         } else if let Some(entry) = self.entry(key) {
-            entry.record_access(self.clock());
+            entry.record_access(self.clock(), || sequence);
         }
         let database = self.keyspace.database_mut(self.db);
         Ok(database.grow_string(key, len).expect("the key was created above"))
@@ -438,6 +440,12 @@ impl WriteCx<'_> {
         if self.interests.notifications {
             self.effects.notify(class, event, self.db, key);
         }
+    }
+
+    /// Returns the number of an access for [`Entry::record_access`].
+    #[inline]
+    pub(super) fn next_access(&mut self) -> u64 {
+        self.keyspace.database_mut(self.db).write_sequence.advance()
     }
 
     /// Returns the clock for LRU/LFU updates.
