@@ -3,6 +3,9 @@
 //! Each listener is limited to its share, so a flood on one does not lock out the others. The share
 //! for files is also enforced directly, by [`Tcp::reserve_descriptors_from`]: connections of any
 //! kind cannot keep a node from opening its next segment.
+//!
+//! Under a low limit, clients get all that the other uses do not need. Their share therefore shrinks
+//! as the cluster grows.
 
 use quoris_bus::UNAUTHENTICATED_MAX;
 use quoris_config::Config;
@@ -20,6 +23,10 @@ const FILES_MIN: usize = 40;
 const FILES_MAX: usize = 256;
 /// Per node: connections to and from peers, including unauthenticated ones.
 const BUS_MAX: usize = 1024;
+/// The connections to and from one peer that are open at the same time.
+const BUS_PER_PEER: usize = 10;
+/// The usual default limit. Up to it, the shares other than that of clients stay small.
+const LOW_LIMIT: usize = 1024;
 
 /// The shares of the descriptor limit. `files`, `bus`, `unauthenticated` and `clients` are per
 /// node.
@@ -32,10 +39,12 @@ pub struct DescriptorBudget {
     files: usize,
     /// Zero without an admin port.
     pub admin: usize,
+    /// Without peers, and the most that it grows to with them.
     bus: usize,
+    bus_max: usize,
     /// Unauthenticated client connections beyond `clients`.
     pub unauthenticated: usize,
-    /// The highest possible `maxclients`.
+    /// The highest possible `maxclients`, which a node without peers can reach.
     pub clients: usize,
 }
 
@@ -77,13 +86,23 @@ impl DescriptorBudget {
     }
 
     fn divide(limit: usize, nodes: usize, has_admin: bool) -> Self {
-        let admin = if has_admin { (limit / 8).min(ADMIN_MAX) } else { 0 };
+        // A fraction of `total`, of which the first `LOW_LIMIT` descriptors yield at most `low`.
+        let part = |total: usize, divisor: usize, low: usize| {
+            (total / divisor).min(low + total.saturating_sub(LOW_LIMIT) / divisor)
+        };
+        let admin = if has_admin { part(limit, 7, 32).min(ADMIN_MAX) } else { 0 };
         let share = limit.saturating_sub(PROCESS_RESERVE + admin) / nodes;
-        let files = (share / 6).clamp(FILES_MIN, FILES_MAX);
-        let bus = (share / 3).min(BUS_MAX);
-        let unauthenticated = (share / 12).min(UNAUTHENTICATED_RESERVE);
+        let files = part(share, 6, 80).clamp(FILES_MIN, FILES_MAX);
+        let (bus, bus_max) = (part(share, 3, 64).min(BUS_MAX), (share / 3).min(BUS_MAX));
+        let unauthenticated = part(share, 12, 24).min(UNAUTHENTICATED_RESERVE);
         let clients = share.saturating_sub(files + bus + unauthenticated);
-        Self { limit, nodes, files, admin, bus, unauthenticated, clients }
+        Self { limit, nodes, files, admin, bus, bus_max, unauthenticated, clients }
+    }
+
+    /// The number of clients that leaves room for the connections of `peers` other nodes.
+    pub(crate) fn clients_with_peers(&self, peers: usize) -> usize {
+        let growth = (peers * BUS_PER_PEER).min(self.bus_max - self.bus);
+        self.clients.saturating_sub(growth).max(1)
     }
 
     /// The part of the bus's share that unauthenticated connections may take.
@@ -136,5 +155,15 @@ mod tests {
                 assert!(budget.clients == 0 || total <= limit, "{budget:?}");
             }
         }
+    }
+
+    #[test]
+    fn peers_take_their_descriptors_from_the_clients() {
+        let low = DescriptorBudget::divide(1024, 1, true);
+        let clients = [0, 2, 1000].map(|peers| low.clients_with_peers(peers));
+        assert_eq!(clients, [808, 788, 547]);
+        let high = DescriptorBudget::divide(PROCESS_RESERVE + ADMIN_MAX + 4 * BUS_MAX, 1, true);
+        assert_eq!((high.admin, high.files, high.bus), (ADMIN_MAX, FILES_MAX, BUS_MAX));
+        assert_eq!(high.clients_with_peers(1000), high.clients);
     }
 }

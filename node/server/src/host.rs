@@ -193,7 +193,7 @@ fn run_node<P: Future<Output = ()> + 'static, S: Future<Output = ()> + 'static>(
     let env = open_env(config, process.memory_share().capacity_bytes)?;
     permissions::restrict_existing(config);
     let mut state = ProcessState::new(multiplexer);
-    state.unauthenticated_max = process.descriptors.unauthenticated_on_bus();
+    state.unauthenticated_max = process.descriptors.get().unauthenticated_on_bus();
     let process: Rc<dyn Process> = Rc::new(process);
     let mut config = config.clone();
     runtime.block_on(async {

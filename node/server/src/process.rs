@@ -1,6 +1,7 @@
 //! The production implementation of [`Process`]: memory, CPU and disk statistics from jemalloc and
 //! `/proc`.
 
+use std::cell::Cell;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
@@ -37,7 +38,7 @@ pub struct SystemProcess {
     usage: UsageTable,
     /// The node's row in `usage`.
     index: usize,
-    pub(crate) descriptors: DescriptorBudget,
+    pub(crate) descriptors: Cell<DescriptorBudget>,
 }
 
 /// The memory that each node of the process has last attributed.
@@ -98,6 +99,7 @@ impl SystemProcess {
         index: usize,
         descriptors: DescriptorBudget,
     ) -> Self {
+        let descriptors = Cell::new(descriptors);
         let process =
             SystemProcess { logging, arena, nodes: usage.0.len(), usage, index, descriptors };
         process.thread_start_hook()();
@@ -258,11 +260,16 @@ impl Process for SystemProcess {
     }
 
     fn reserve_clients(&self, requested: usize) -> usize {
-        self.descriptors.with_maxclients(requested).clients.min(requested)
+        self.descriptors.update(|budget| budget.with_maxclients(requested));
+        self.descriptors.get().clients.min(requested)
+    }
+
+    fn client_capacity(&self, peers: usize) -> usize {
+        self.descriptors.get().clients_with_peers(peers)
     }
 
     fn unauthenticated_reserve(&self) -> usize {
-        self.descriptors.unauthenticated
+        self.descriptors.get().unauthenticated
     }
 
     fn set_log_level(&self, level: LogLevel) {

@@ -12,7 +12,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use quoris_tests::certificates::Authority;
-use quoris_tests::client::{RespConnection, query_text, text};
+use quoris_tests::client::{RespConnection, info, query_text, text};
+use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::seeds;
@@ -206,6 +207,24 @@ fn a_node_without_enough_descriptors_refuses_to_start() {
     let launcher = with_descriptors("--nofile=48:48");
     let result = Node::prepare(&launcher, &[]).run_until_exit();
     assert!(result.code == Some(1) && result.stderr.contains("raise ulimit -n"), "{result:?}");
+}
+
+#[test]
+fn a_limit_of_1024_files_allows_800_clients_and_leaves_room_for_a_peer() {
+    let launcher = with_descriptors("--nofile=1024:1024");
+    let target = Target::start(&launcher, &["--aof-segment-size", "16kb"]);
+    let mut clients: Vec<_> = (0..800).map(|_| target.login()).collect();
+    let _flood: Vec<_> = (0..100).map(|_| send(target.port(), b"")).collect();
+    for command in [&["SET", "filler", &"x".repeat(17_000)][..], &["SET", "key", "1"], &["SAVE"]] {
+        assert_eq!(text(&clients[0].call(command).unwrap()), "OK");
+    }
+    target.assert_probes_answer();
+
+    let nodes = (0..2).map(|_| Node::start_with_launcher(&launcher, &[])).collect::<Vec<_>>();
+    let limit = |node: &Node| info::<usize>(node.address(), "maxclients").unwrap();
+    let alone = limit(&nodes[0]);
+    let cluster = Cluster::bootstrap(2, nodes);
+    assert!(limit(&cluster.nodes[0]) < alone);
 }
 
 /// `SplitMix64`.

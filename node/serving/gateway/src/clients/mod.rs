@@ -43,6 +43,8 @@ pub struct Clients {
     proxies: RefCell<BTreeMap<u64, Rc<Session>>>,
     /// How many of the clients use the Sentinel port.
     sentinel_count: Cell<usize>,
+    /// The number of clients that the file descriptors allowed at the last new connection.
+    pub(crate) capacity: Cell<usize>,
     last_id: Cell<u64>,
     memory_bytes: Cell<usize>,
     /// Memory used by `CLIENT NO-EVICT` clients.
@@ -70,6 +72,7 @@ impl Clients {
             by_id: RefCell::default(),
             proxies: RefCell::default(),
             sentinel_count: Cell::default(),
+            capacity: Cell::new(usize::MAX),
             last_id: Cell::default(),
             memory_bytes: Cell::default(),
             no_evict_bytes: Cell::default(),
@@ -77,10 +80,15 @@ impl Clients {
         }
     }
 
-    /// `maxclients` minus the number of authenticated clients.
+    /// `maxclients`, or less if the file descriptors do not suffice.
+    pub fn limit(&self) -> usize {
+        self.config.borrow().maxclients().min(self.capacity.get())
+    }
+
+    /// The [limit](Clients::limit) minus the number of authenticated clients.
     pub fn free_slots(&self) -> usize {
         let authenticated = self.len() - self.unauthenticated.session_count();
-        self.config.borrow().maxclients().saturating_sub(authenticated)
+        self.limit().saturating_sub(authenticated)
     }
 
     /// Enforces `authentication-timeout` until it is dropped.

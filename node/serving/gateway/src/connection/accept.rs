@@ -206,6 +206,8 @@ fn evict_unauthenticated(gateway: &Gateway) -> bool {
 /// Counts a new connection. Returns `true` if `maxclients` has been reached.
 fn count_connection(gateway: &Gateway) -> bool {
     gateway.stats.connections_received.add(1);
+    let peers = gateway.cluster.view.topology().nodes().count().saturating_sub(1);
+    gateway.clients.capacity.set(gateway.instruments.process().client_capacity(peers));
     gateway.clients.free_slots() == 0
 }
 
@@ -231,7 +233,9 @@ fn start_session(gateway: &Rc<Gateway>, stream: impl Socket + 'static, info: Con
         ListenerKind::Cluster => Origin::Cluster,
         ListenerKind::Standalone => Origin::Standalone(Box::new(Client::new(id).into())),
         // Clients that may need no password must not take all slots.
-        ListenerKind::Sentinel if gateway.clients.sentinel_count() >= config.maxclients() / 2 => {
+        ListenerKind::Sentinel
+            if gateway.clients.sentinel_count() >= gateway.clients.limit() / 2 =>
+        {
             return reject(gateway, stream, node_error::MAX_CLIENTS);
         }
         ListenerKind::Sentinel => Origin::Sentinel(Box::default()),

@@ -124,6 +124,11 @@ pub trait Process {
         requested
     }
 
+    /// How many clients leave enough file descriptors for the connections of `peers` other nodes.
+    fn client_capacity(&self, _peers: usize) -> usize {
+        usize::MAX
+    }
+
     /// How many unauthenticated connections a node may hold beyond `maxclients`.
     fn unauthenticated_reserve(&self) -> usize {
         UNAUTHENTICATED_RESERVE

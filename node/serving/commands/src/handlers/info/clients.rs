@@ -19,7 +19,7 @@ pub(super) const SECTION: Section = Section {
 
 fields! { FIELDS:
     "connected_clients" => |cx| cx.gateway.clients.len(),
-    "maxclients" => |cx| cx.config.maxclients(),
+    "maxclients" => |cx| cx.gateway.clients.limit(),
     "client_recent_max_input_buffer" => |cx| max_over_clients(cx.gateway, Session::input_bytes),
     "client_recent_max_output_buffer" => |cx| max_over_clients(cx.gateway, |session| session.transport.output_bytes()),
     "tracking_clients" => |cx| count_clients(cx.gateway, |session| session.tracking.borrow().is_some()),
