@@ -165,8 +165,9 @@ fn client_that_disconnects_during_its_first_blocking_attempt_pops_nothing() {
         }
         let [mut consumer, mut producer, mut reader, mut operator] =
             clients.try_into().ok().expect("there are four clients");
-        // The node reads these together, and the script keeps it from applying their entry.
-        consumer.send(b"BLPOP queue 0\r\n").await;
+        // The node reads these together, and the script keeps it from applying their entry. The
+        // pop is part of it because it follows a write.
+        consumer.send(b"DEL queue\r\nBLPOP queue 0\r\n").await;
         producer.send(b"RPUSH queue job\r\n").await;
         reader.send(INFINITE_LOOP).await;
         wait_for_script(&server, true).await;

@@ -13,7 +13,7 @@ use quoris_engine::scripting::{EvaluatedScripts, Script};
 use quoris_engine::sessions::{SessionChange, SessionTable};
 use quoris_engine::transactions::Record;
 use quoris_engine::{
-    Args, CommandError, KeyHasher, KeyState, PrefetchTarget, ReadParams, Result, Slot,
+    Args, CommandError, KeyHasher, KeyState, Polled, PrefetchTarget, ReadParams, Result, Slot,
 };
 use quoris_resp::Writer;
 use quoris_topology::ShardId;
@@ -184,6 +184,16 @@ pub trait Reads {
         reply: &mut Writer<'_>,
     ) -> Result;
 
+    /// Answers a write as a read if it [finds nothing](quoris_engine::spec::Polling), and no write in
+    /// flight may change that. Otherwise returns `None`, and the write must be submitted.
+    fn poll(
+        &self,
+        command: &CommandInfo,
+        args: &Args<'_>,
+        params: &ReadParams,
+        reply: &mut Writer<'_>,
+    ) -> Option<Polled>;
+
     /// Returns the state of a key at `now_ms`, or `None` while an entry is being applied.
     fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyState>;
 
@@ -330,7 +340,7 @@ pub struct BlockingStats {
 
 /// Clients that wait for keys. A submitted command blocks by itself if it finds nothing.
 pub trait Blocking<C> {
-    /// Blocks a client whose read at `now` found nothing.
+    /// Blocks a client whose read or [poll](Reads::poll) at `now` found nothing.
     fn block_read(&self, call: &Call<'_, C>, now: Instant, now_ms: u64);
 
     /// Unblocks a client without serving it. If its command is in flight, this takes effect only

@@ -71,6 +71,7 @@ pub use apply::export::ExportProgress;
 pub use apply::functions::FunctionDryRun;
 pub use apply::key_migration::MigratingKey;
 pub use apply::payload::{PayloadError, REPLAY};
+pub use apply::polling::Polled;
 pub use apply::prefetch::PrefetchTarget;
 pub use apply::script_stats::ScriptingStats;
 pub use apply::script_transfer::SentScripts;

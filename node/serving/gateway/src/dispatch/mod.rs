@@ -7,6 +7,7 @@
 //! ```text
 //! reads            run immediately while this node holds the leader lease
 //! writes           join the open batch; the connection is parked until it is applied
+//! polls            are writes that find nothing, such as a pop from an absent key; they run as reads
 //! pipelined reads  that follow a write join the batch too, but are not logged
 //! node commands    run immediately, or behind a write in its batch or after it
 //! ```

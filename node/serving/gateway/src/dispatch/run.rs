@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quoris_engine::scripting::ReadOnlyReason;
 use quoris_engine::spec::{Channels, Flags, Group, Traits};
-use quoris_engine::{Args, Command, CommandError, Run, error};
+use quoris_engine::{Args, Command, CommandError, Polled, Run, error};
 use quoris_forwarding::gateway::UnitKind;
 use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_shard_api::{
@@ -248,6 +248,9 @@ impl<'a> Runner<'a> {
                 None => self.execute_read(entry, parsed.args(input), output),
             });
         }
+        if !IS_DIRECT && let Some(step) = self.poll(entry, parsed.args(input), output) {
+            return Ok(step);
+        }
         self.prepare_to_join_batch(output)?;
         let request = parsed.request(input, entry.command_index, self.session.options.db.get());
         let may_block = !IS_DIRECT && entry.may_block(&request.args);
@@ -403,7 +406,7 @@ impl<'a> Runner<'a> {
             && entry.may_block(&args)
         {
             output.truncate(reply_start);
-            return self.block_on_streams(entry, args);
+            return self.block(entry, args);
         }
         self.gateway.after_command(&ExecutedCommand {
             session: self.session,
@@ -416,8 +419,43 @@ impl<'a> Runner<'a> {
         StepResult::Next
     }
 
+    /// Answers a write that finds nothing as a read, or blocks its client. Returns `None` if the write
+    /// must join the open batch.
+    fn poll(
+        &mut self,
+        entry: &CommandEntry,
+        args: Args<'_>,
+        output: &mut Vec<u8>,
+    ) -> Option<StepResult> {
+        let Runner { gateway, session, .. } = *self;
+        if entry.command.spec.polling.is_none()
+            || self.has_joined_batch
+            || session.may_have_left.get() && entry.may_block(&args)
+            || !self.leader_state().has_lease
+        {
+            return None;
+        }
+        let (reply_start, db) = (output.len(), session.options.db.get());
+        let params = gateway.read_params(session, entry, db, self.state.now_ms);
+        let mut reply = Writer::new(output, session.options.protocol.get());
+        let Polled { result, would_block } =
+            gateway.service.poll(entry, &args, &params, &mut reply)?;
+        self.count_command(entry);
+        self.timer.before_command(entry);
+        let duration = self.timer.after_command(entry);
+        if let Err(error) = result {
+            self.count_failure(entry, &error);
+        } else if would_block {
+            output.truncate(reply_start);
+            return Some(self.block(entry, args));
+        }
+        gateway.after_command(&ExecutedCommand { session, entry, args, db, duration });
+        apply_reply_mode(session, output, reply_start);
+        Some(StepResult::Next)
+    }
+
     #[cold]
-    fn block_on_streams(&mut self, entry: &CommandEntry, args: Args<'_>) -> StepResult {
+    fn block(&mut self, entry: &CommandEntry, args: Args<'_>) -> StepResult {
         // The slow log check happens when the client is served.
         let (session, db) = (self.session, self.session.options.db.get());
         self.gateway.after_command(&ExecutedCommand { session, entry, args, db, duration: None });

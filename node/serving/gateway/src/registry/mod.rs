@@ -71,7 +71,7 @@ impl DispatchRules {
 }
 
 /// The access type of a command that is eligible for the fast path: it is not a script, may be
-/// logged, and never blocks.
+/// logged, and never blocks or polls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DirectAccess {
     Read,
@@ -84,6 +84,7 @@ impl DirectAccess {
             || info.read_variant.is_some()
             || info.is_leader_only_read
             || info.has(Flags::BLOCKING)
+            || info.command.spec.polling.is_some()
             || info.has(Flags::ADMIN);
         match info.command.run {
             Run::Read(_) if !is_special => Some(DirectAccess::Read),

@@ -257,7 +257,10 @@ impl<F: Frontend> Service<F> {
                 Effect::Functions => self.shard.libraries.notify(),
                 Effect::Verify => self.shard.verifier.request(),
                 Effect::Settings => self.shard.settings.on_settings_changed(tag, stamp.now_ms),
-                Effect::Slots => self.shard.migrations.on_slots_changed(),
+                Effect::Slots => {
+                    self.shard.migrations.on_slots_changed();
+                    self.assume_consumers_have_polled();
+                }
                 Effect::Colocation => {
                     self.shard.migrations.on_slots_changed();
                     if self.engine.metadata().settings().multi_shard {

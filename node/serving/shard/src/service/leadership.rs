@@ -124,7 +124,14 @@ impl<F: Frontend> Service<F> {
         if !self.is_leader_confirmed.replace(is_confirmed) && is_confirmed {
             // The entries of earlier terms may have allocated much since the last measurement.
             self.accountant.invalidate();
+            self.assume_consumers_have_polled();
         }
+    }
+
+    /// Counts the idle time of all consumers from now at most, because another node has answered
+    /// their polls so far.
+    pub(super) fn assume_consumers_have_polled(&self) {
+        self.engine.metadata().lookups().polls_known_since_ms.set(Some(self.clock.now_ms()));
     }
 
     /// Reacts to leadership changes until the group stops.

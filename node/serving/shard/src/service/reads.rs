@@ -1,11 +1,12 @@
 //! Reads outside a batch, and the memory limits of clients.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use quoris_engine::commands::sort_pattern_acl_error;
 use quoris_engine::scripting::{EvaluatedScripts, Script};
 use quoris_engine::spec::Group;
-use quoris_engine::{Args, KeyHasher, KeyState, PrefetchTarget, ReadParams, Result};
+use quoris_engine::{Args, KeyHasher, KeyState, Polled, PrefetchTarget, ReadParams, Result};
 use quoris_resp::Writer;
 use quoris_shard_api::{CommandInfo, Frontend, Keys, Memory, Reads, error};
 
@@ -82,6 +83,24 @@ impl<F: Frontend> Reads for Service<F> {
         engine.read(*params, command.command, *args, reply)
     }
 
+    fn poll(
+        &self,
+        command: &CommandInfo,
+        args: &Args<'_>,
+        params: &ReadParams,
+        reply: &mut Writer<'_>,
+    ) -> Option<Polled> {
+        let mark = reply.mark();
+        let engine = self.engine.borrow_for_read(command, args)?;
+        // The lookup comes first, because it is cheaper than the search of the batches.
+        let polled = engine.poll(*params, command.command, *args, reply)?;
+        if self.may_feed(command, args) {
+            reply.rewind(mark);
+            return None;
+        }
+        Some(polled)
+    }
+
     fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyState> {
         self.engine.key_state(db, key, now_ms)
     }
@@ -96,6 +115,32 @@ impl<F: Frontend> Reads for Service<F> {
 
     fn expires_actively(&self) -> bool {
         self.shard.expiry.is_enabled()
+    }
+}
+
+impl<F: Frontend> Service<F> {
+    /// Whether a write that is open or in flight names a key of a poll, which should follow it in
+    /// the log instead of waiting for another entry.
+    ///
+    /// The sources of other polls do not count. Workers that poll the same key would otherwise keep
+    /// each other in the log forever.
+    fn may_feed(&self, poll: &CommandInfo, poll_args: &Args<'_>) -> bool {
+        let keys: BTreeSet<_> =
+            poll.command.key_indexes(poll_args).into_iter().map(|it| poll_args.get(it)).collect();
+        self.has_write_in_flight(|write, args| {
+            let spec = &write.command.spec;
+            let mut specs = spec.key_specs.iter().flatten().skip(spec.polling.is_some().into());
+            let mut indexes = Vec::new();
+            match write.keys {
+                Keys::None => !write.uses_interpreter,
+                Keys::One(_) if spec.polling.is_some() => false,
+                Keys::One(index) => args.try_get(index.into()).is_some_and(|it| keys.contains(it)),
+                Keys::Several(_) => specs.any(|spec| {
+                    let _ = spec.find_in(args.len(), |index| args.get(index), &mut indexes);
+                    indexes.drain(..).any(|index| keys.contains(args.get(index)))
+                }),
+            }
+        })
     }
 }
 

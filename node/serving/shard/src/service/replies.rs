@@ -159,10 +159,10 @@ impl<'a, F: Frontend> Replies<'a, F> {
         }
         let blocks =
             !is_served && result.is_ok() && call.command.may_block(&call.args) && client.is_open();
-        let early_unblock = service.blocked.end_first_attempt(client.id());
+        let arrival = service.blocked.end_first_attempt(client.id());
         if blocks {
             self.sink.on_outcome(call, Outcome::Blocked);
-            service.block(engine, call, (Instant::now(), self.now_ms), early_unblock);
+            service.block(engine, call, (Instant::now(), self.now_ms), arrival);
         } else {
             self.sink.on_outcome(call, Outcome::Done { result, duration });
         }

@@ -19,9 +19,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quoris_engine::{Engine, KeyState, Result, SlotSet};
+use quoris_engine::{Args, Engine, KeyState, Result, SlotSet};
 use quoris_shard_api::{
-    ClientId, Condition, Frontend, KeyCheck, Keys, Predicate, WatchStatus, Watches,
+    ClientId, CommandInfo, Condition, Frontend, KeyCheck, Keys, Predicate, WatchStatus, Watches,
 };
 use quoris_transactions::locks::{LockedKey, Mode};
 use quoris_types::colocation::Colocation;
@@ -240,19 +240,26 @@ impl<F: Frontend> Service<F> {
     /// Whether a write that is open or in flight may change a key for which `is_checked` holds.
     /// Databases are ignored, because some commands access two.
     fn may_change(&self, is_checked: impl Fn(&[u8]) -> bool) -> bool {
-        let may_touch = |batch: &Batch<F>| {
-            batch.items.iter().filter(|item| item.kind.is_logged()).any(|item| {
-                let (command, args) = (self.command(item.command_index), batch.args(item));
-                match command.keys {
-                    _ if command.may_access_undeclared_keys() => true,
-                    Keys::One(index) => args.try_get(index.into()).is_some_and(&is_checked),
-                    _ => command.any_key(&args, |index| is_checked(&args[index])),
-                }
-            })
+        self.has_write_in_flight(|command, args| match command.keys {
+            _ if command.may_access_undeclared_keys() => true,
+            Keys::One(index) => args.try_get(index.into()).is_some_and(&is_checked),
+            _ => command.any_key(args, |index| is_checked(&args[index])),
+        })
+    }
+
+    /// Whether a write that is open or in flight may match. Those of a batch that has timed out are
+    /// not known.
+    pub(super) fn has_write_in_flight(
+        &self,
+        is_match: impl Fn(&CommandInfo, &Args<'_>) -> bool,
+    ) -> bool {
+        let has_match = |batch: &Batch<F>| {
+            let mut writes = batch.items.iter().filter(|item| item.kind.is_logged());
+            writes.any(|item| is_match(self.command(item.command_index), &batch.args(item)))
         };
         let pending = self.pending_batches.borrow();
         pending.has_in_doubt()
-            || pending.batches().any(may_touch)
-            || may_touch(&self.open_batch.borrow())
+            || pending.batches().any(has_match)
+            || has_match(&self.open_batch.borrow())
     }
 }

@@ -79,8 +79,7 @@ pub fn servable_consumer_count(
     next.map_or(0, |next| stream.range(next, StreamId::MAX).take(max_count).count())
 }
 
-/// Whether the group may have a pending entry that was last delivered at or before `latest_ms`. A
-/// long pending list is not searched.
+/// Whether the group may have a pending entry that was last delivered at or before `latest_ms`.
 pub fn may_have_idle_entry(
     engine: &Engine,
     db: u16,
@@ -88,12 +87,7 @@ pub fn may_have_idle_entry(
     group: &[u8],
     latest_ms: i64,
 ) -> bool {
-    const SEARCHED_MAX: usize = 1024;
-    let Some(stream) = live_stream(engine, db, 0, key) else { return false };
-    let pending = stream.group(group).into_iter().flat_map(|group| group.pending().iter());
-    pending.enumerate().any(|(index, (id, it))| {
-        index == SEARCHED_MAX || it.delivered_at_ms <= latest_ms && stream.get(*id).is_some()
-    })
+    live_stream(engine, db, 0, key).is_some_and(|it| it.may_have_claimable(group, latest_ms))
 }
 
 fn live_stream<'e>(engine: &'e Engine, db: u16, now_ms: u64, key: &[u8]) -> Option<&'e Stream> {

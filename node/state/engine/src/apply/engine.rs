@@ -7,12 +7,13 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 
 use quoris_resp::Writer;
 use quoris_types::Term;
 
 use crate::apply::export::Export;
+use crate::apply::polling::EmptyState;
 use crate::apply::sessions::SessionTable;
 use crate::apply::snapshot::SnapshotWriter;
 use crate::apply::transactions::TransactionTable;
@@ -86,6 +87,8 @@ pub struct Engine {
     pub(crate) exports: BTreeMap<[u8; 20], Export>,
     pub(crate) sessions: SessionTable,
     pub(crate) transactions: TransactionTable,
+    /// Created by the first [`Engine::poll`] that needs it.
+    pub(super) empty_state: Cell<Option<Box<EmptyState>>>,
 }
 
 impl Engine {
@@ -108,6 +111,7 @@ impl Engine {
             exports: BTreeMap::new(),
             sessions: SessionTable::default(),
             transactions: TransactionTable::default(),
+            empty_state: Cell::new(None),
         }
     }
 

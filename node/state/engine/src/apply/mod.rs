@@ -11,6 +11,7 @@ pub(crate) mod functions;
 pub mod inspect;
 pub(crate) mod key_migration;
 pub(crate) mod payload;
+pub(crate) mod polling;
 pub(crate) mod prefetch;
 pub(crate) mod script_stats;
 pub(crate) mod script_transfer;

@@ -13,7 +13,7 @@ use crate::command::scripting::{
     Backend, Caller, Dispatcher, NO_WRITES, Script, ScriptFlags, ScriptHost, ScriptParams,
     Scripting, insert_keys,
 };
-use crate::command::spec::Flags;
+use crate::command::spec::{Flags, Polling};
 use crate::command::{Args, Command};
 use crate::commands::scripts::effects::PUBLISH;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result};
@@ -197,6 +197,15 @@ impl Backend for WriteBackend<'_, '_> {
     ) -> Result {
         self.cx.entry.has_script_written = true;
         self.has_changed_data = true;
+        // A script that only pops from absent keys needs no entry. A custom poll is not enough,
+        // because it leaves its trace in the engine, which may hold only copies.
+        if matches!(command.spec.polling, Some(Polling::AbsentSources)) {
+            let params =
+                ReadParams { db, now_ms: 0, expiry_cutoff_ms: 0, seed: 0, updates_access: false };
+            if let Some(polled) = self.cx.engine.borrow().poll(params, command, args, reply) {
+                return polled.result;
+            }
+        }
         // Every entry has a minimum budget, so the budget does not bound a series of scripts.
         let charged_before = self.cx.entry.charged_bytes();
         let result = self.cx.write(db, command, args, reply);

@@ -4,13 +4,14 @@
 //! holds the commands that become one log entry.
 //!
 //! ```text
-//! the request     joins a batch like any write; this is the first attempt
-//! nothing found   the client blocks and is queued on each of its keys
+//! the request     is the first attempt: a poll, or else it joins a batch like any write
+//! nothing found   the client blocks and is queued on each of its keys, in the order of arrival
 //! a push          joins a batch; attempts for the first waiters are added right after it
 //! the entry       is applied; the result is the same on every replica and after a failover
 //! ```
 //!
-//! An attempt is an ordinary command in the log, such as `BLPOP key 0` for one of the waiter's
+//! A [poll](quoris_shard_api::Reads::poll) is a read, so a client that only waits causes no entry.
+//! Any other attempt is an ordinary command in the log, such as `BLPOP key 0` for one of the waiter's
 //! keys. A pop for a blocked client therefore has the same outcome on all replicas, and nothing is
 //! popped for a client that has disconnected or timed out by the time the attempt would be
 //! proposed. If an attempt finds nothing, because another client was faster or the push failed, the
@@ -42,8 +43,8 @@ use quoris_shard_api::{
 use tokio::time::{Instant, sleep_until};
 
 use self::command::BlockedCommand;
-use self::queues::Attempt;
 pub(super) use self::queues::BlockedClients;
+use self::queues::{Arrival, Attempt};
 use super::Service;
 
 /// A client may block with a command of this size even if the process has no memory left.
@@ -56,8 +57,8 @@ impl<F: Frontend> Blocking<F::Client> for Service<F> {
     }
 
     fn unblock(&self, client: ClientId, reason: UnblockReason) -> bool {
-        if let Some(early_unblock) = self.blocked.first_attempts.borrow_mut().get_mut(&client) {
-            early_unblock.get_or_insert(reason);
+        if let Some(arrival) = self.blocked.first_attempts.borrow_mut().get_mut(&client) {
+            arrival.early_unblock.get_or_insert(reason);
             return true;
         }
         let Some(waiter) = self.blocked.get(client) else { return false };
@@ -107,15 +108,16 @@ impl<F: Frontend> Service<F> {
         self.blocked.stats()
     }
 
-    /// Blocks a client whose first attempt found nothing at `now`. If `early_unblock` is set,
-    /// unblocks it again immediately.
+    /// Blocks a client whose first attempt found nothing at `now`. `arrival` is set if that
+    /// attempt was part of a batch.
     pub(super) fn block(
         &self,
         engine: &Engine,
         call: &Call<'_, F::Client>,
         (now, now_ms): (Instant, u64),
-        early_unblock: Option<UnblockReason>,
+        arrival: Option<Arrival>,
     ) {
+        let arrival = arrival.unwrap_or_else(|| self.blocked.next_arrival());
         let frontend = self.frontend();
         let time = (engine, now, frontend.expiry_cutoff_ms(now_ms));
         let mut command = BlockedCommand::new(call.command, &call.args, call.db, time);
@@ -126,13 +128,13 @@ impl<F: Frontend> Service<F> {
         }
         // One batch can block hundreds of clients, before any of them could be evicted.
         let memory_bytes = command.memory_usage();
-        self.blocked.add(call.client, command);
+        self.blocked.add(call.client, command, &arrival);
         self.accountant.note_allocation(memory_bytes);
         let fits =
             memory_bytes <= SMALL_WAITER_BYTES || memory_bytes as u64 <= self.accountant.headroom();
         frontend.on_client_event(call.client, ClientEvent::Blocked { memory_bytes });
         if let Some(reason) =
-            early_unblock.or((!fits).then_some(UnblockReason::Error(OUT_OF_MEMORY)))
+            arrival.early_unblock.or((!fits).then_some(UnblockReason::Error(OUT_OF_MEMORY)))
         {
             self.unblock(call.client.id(), reason);
         }

@@ -1,7 +1,7 @@
 //! Per-key FIFO queues of blocked clients, and their deadlines.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use quoris_engine::spec::Group;
@@ -31,6 +31,14 @@ pub(super) enum Attempt {
     InFlight { pending_unblock: Option<UnblockReason> },
 }
 
+/// A blocking command that has yet to block.
+pub(crate) struct Arrival {
+    /// Its position in the key queues.
+    sequence: u64,
+    /// Set if its client was unblocked while the first attempt was in flight.
+    pub(super) early_unblock: Option<UnblockReason>,
+}
+
 impl<C: Client> Waiter<C> {
     fn may_be_served(&self) -> bool {
         matches!(*self.attempt.borrow(), Attempt::None)
@@ -48,10 +56,10 @@ pub(crate) struct BlockedClients<C> {
     by_key: RefCell<BTreeMap<Box<[u8]>, Queue<C>>>,
     /// The waiters that have a timeout, by deadline and arrival sequence number.
     deadlines: RefCell<BTreeMap<(Instant, u64), ClientId>>,
-    /// The clients whose first attempt is in flight, with the reason if they were unblocked
-    /// meanwhile.
-    pub(super) first_attempts: RefCell<BTreeMap<ClientId, Option<UnblockReason>>>,
-    /// The arrival sequence number of the latest waiter.
+    /// The clients whose first attempt is in flight, and their arrival sequence numbers.
+    pub(super) first_attempts: RefCell<BTreeMap<ClientId, Arrival>>,
+    first_attempt_sequences: RefCell<BTreeSet<u64>>,
+    /// The latest arrival sequence number.
     last_sequence: Cell<u64>,
     /// Keys whose waiters must be checked after the current entry is applied.
     pub(super) ready_keys: RefCell<Vec<(u16, Vec<u8>)>>,
@@ -72,6 +80,7 @@ impl<C> Default for BlockedClients<C> {
             by_key: RefCell::default(),
             deadlines: RefCell::default(),
             first_attempts: RefCell::default(),
+            first_attempt_sequences: RefCell::default(),
             last_sequence: Cell::new(0),
             ready_keys: RefCell::default(),
             deadline_changed: Notify::new(),
@@ -101,14 +110,29 @@ impl<C: Client> BlockedClients<C> {
             || self.by_client.borrow().values().any(|waiter| !waiter.is_follower_servable)
     }
 
-    /// Records that a client's blocking command has joined a batch.
-    pub(crate) fn begin_first_attempt(&self, client: ClientId) {
-        self.first_attempts.borrow_mut().insert(client, None);
+    pub(super) fn next_arrival(&self) -> Arrival {
+        self.last_sequence.update(|sequence| sequence + 1);
+        Arrival { sequence: self.last_sequence.get(), early_unblock: None }
     }
 
-    /// Returns the reason if the client was unblocked while its first attempt was in flight.
-    pub(crate) fn end_first_attempt(&self, client: ClientId) -> Option<UnblockReason> {
-        self.first_attempts.borrow_mut().remove(&client).flatten()
+    /// Records that a client's blocking command has joined a batch.
+    pub(crate) fn begin_first_attempt(&self, client: ClientId) {
+        self.end_first_attempt(client);
+        let arrival = self.next_arrival();
+        self.first_attempt_sequences.borrow_mut().insert(arrival.sequence);
+        self.first_attempts.borrow_mut().insert(client, arrival);
+    }
+
+    pub(crate) fn end_first_attempt(&self, client: ClientId) -> Option<Arrival> {
+        let arrival = self.first_attempts.borrow_mut().remove(&client)?;
+        self.first_attempt_sequences.borrow_mut().remove(&arrival.sequence);
+        Some(arrival)
+    }
+
+    /// Whether a client that arrived before `waiter` has yet to join the queues, because its first
+    /// attempt is in flight.
+    pub(super) fn has_overtaken(&self, waiter: &Waiter<C>) -> bool {
+        self.first_attempt_sequences.borrow().first().is_some_and(|it| *it < waiter.sequence)
     }
 
     /// Marks a key that an entry changed for a check of its waiters.
@@ -192,13 +216,12 @@ impl<C: Client> BlockedClients<C> {
         matching.take(limit).cloned().collect()
     }
 
-    pub(super) fn add(&self, client: &Rc<C>, command: BlockedCommand) {
-        self.last_sequence.update(|sequence| sequence + 1);
+    pub(super) fn add(&self, client: &Rc<C>, command: BlockedCommand, arrival: &Arrival) {
         let waiter = Rc::new(Waiter {
             client: Rc::clone(client),
             is_follower_servable: client.is_readonly() && command.is_read_command,
             command,
-            sequence: self.last_sequence.get(),
+            sequence: arrival.sequence,
             attempt: RefCell::default(),
         });
         let mut by_key = self.by_key.borrow_mut();

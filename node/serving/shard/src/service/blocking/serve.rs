@@ -3,6 +3,8 @@
 //! A *waiter* is a blocked client. An *attempt* runs its command again as part of the open batch,
 //! the commands that will become the next log entry.
 
+use std::rc::Rc;
+
 use quoris_engine::Args;
 use quoris_engine::spec::{Group, Traits};
 use quoris_shard_api::{Client as _, CommandInfo, Frontend, ItemKind, LockSubject, ShardEvent};
@@ -33,10 +35,15 @@ impl<F: Frontend> Service<F> {
                 self.enqueue_stream_waiters(*db, key);
                 continue;
             }
-            for waiter in self.blocked.first_waiters(*db, key, *filter) {
-                self.enqueue_attempt(&waiter);
-            }
+            self.enqueue_in_turn(&self.blocked.first_waiters(*db, key, *filter));
         }
+    }
+
+    /// Adds attempts behind a push. A waiter that may not be the first in its queue is left until the
+    /// push has been applied.
+    pub(super) fn enqueue_in_turn(&self, waiters: &[Rc<Waiter<F::Client>>]) {
+        let in_turn = waiters.iter().filter(|waiter| !self.blocked.has_overtaken(waiter));
+        in_turn.for_each(|waiter| self.enqueue_attempt(waiter));
     }
 
     /// Adds an attempt for one waiter to the open batch. For `XREAD` it is a read and is not logged.

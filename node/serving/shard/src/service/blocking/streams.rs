@@ -52,7 +52,7 @@ impl<F: Frontend> Service<F> {
         let bytes = self.open_batch.borrow().payload_bytes();
         if bytes <= SMALL_REPLY_BYTES || bytes * waiters.len() <= self.frontend().reply_room_bytes()
         {
-            waiters.iter().for_each(|waiter| self.enqueue_attempt(waiter));
+            self.enqueue_in_turn(&waiters);
         }
     }
 

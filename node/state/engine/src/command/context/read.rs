@@ -30,13 +30,16 @@ pub struct ReadCx<'e> {
     pub(crate) in_script: bool,
 }
 
-/// Keyspace hit and miss counters. They are local to the node and not replicated.
+/// What reads record. It is local to the node and not replicated.
 #[derive(Debug, Default)]
 pub struct LookupStats {
     /// `keyspace_hits`
     pub hits: Cell<u64>,
     /// `keyspace_misses`
     pub misses: Cell<u64>,
+    /// Before this time, in milliseconds since the Unix epoch, another node may have answered the
+    /// [polls](crate::Engine::poll) of a consumer.
+    pub polls_known_since_ms: Cell<Option<u64>>,
 }
 
 impl LookupStats {
@@ -117,10 +120,17 @@ impl<'e> ReadCx<'e> {
             return None;
         };
         self.lookups.hits.set(self.lookups.hits.get() + 1);
+        self.touch(entry);
+        Some(entry)
+    }
+
+    /// Updates the LRU/LFU metadata of an entry, unless this read must not.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "it runs for every read")]
+    pub fn touch(&self, entry: &Entry) {
         if self.updates_access {
             entry.record_access(self.clock(), || self.lookups.hits.get());
         }
-        Some(entry)
     }
 
     /// Looks up an unexpired key without updating statistics or LRU/LFU metadata.

@@ -21,6 +21,7 @@ pub use keys::{BeginSearch, FindKeys, KeyAccess, KeySpec, KeysError, KeywordOpti
 pub use sharding::{AcrossShards, DataScope, Inspection, KeyMerge, ShardMerge};
 pub use traits::{ScriptRole, Traits};
 
+use crate::command::context::ReadCx;
 use crate::command::growth::MemoryGrowth;
 use crate::command::{Args, Command};
 
@@ -79,6 +80,19 @@ pub struct Spec {
     /// Its time is not proportional to the size of its keys, so replicas must not repeat it as a read.
     pub is_superlinear: bool,
     pub reply_size: ReplySize,
+    /// Set for a write with which workers poll or wait for data.
+    pub polling: Option<Polling>,
+}
+
+/// When a write finds nothing, so that it needs no log entry. Its *sources* are the keys of its first
+/// key specification. It never adds to them.
+#[derive(Clone, Copy, Debug)]
+pub enum Polling {
+    /// None of its sources exists. Its reply then depends on no other key.
+    AbsentSources,
+    /// This function returns whether the request would block, or `None` unless it finds nothing.
+    /// The reply is a null array.
+    Custom(fn(&ReadCx<'_>, Args<'_>) -> Option<bool>),
 }
 
 /// The stored data that a reply copies. Replies are paced by its size.
@@ -141,6 +155,7 @@ impl Spec {
             growth: MemoryGrowth::Proportional,
             is_superlinear: false,
             reply_size: ReplySize::Unknown,
+            polling: None,
         }
     }
 
@@ -300,6 +315,12 @@ impl Spec {
     #[must_use]
     pub const fn reply_size(mut self, size: ReplySize) -> Spec {
         self.reply_size = size;
+        self
+    }
+
+    #[must_use]
+    pub const fn polling(mut self, polling: Polling) -> Spec {
+        self.polling = Some(polling);
         self
     }
 

@@ -10,8 +10,8 @@ use crate::command::context::WriteCx;
 use crate::command::growth::MemoryGrowth;
 use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    AcrossShards, Arg, Flags, Group, Inspection, KeyAccess, ReplySize, Spec, double, integer, key,
-    one_of, token,
+    AcrossShards, Arg, Flags, Group, Inspection, KeyAccess, Polling, ReplySize, Spec, double,
+    integer, key, one_of, token,
 };
 use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::blocking;
@@ -36,7 +36,8 @@ const BLPOP: Command = Command {
     .complexity("O(N) where N is the number of provided keys.")
     .flags(FLAGS)
     .reply_size(ReplySize::CountOption)
-    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: false })),
+    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: false }))
+    .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::Rewritten(rewrite::blocking_pop), |cx, args, reply| {
         pop_or_block(cx, &args, reply, End::Front)
     }),
@@ -73,7 +74,8 @@ const BLMPOP: Command = Command {
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::Unknown)
     .reply_size(ReplySize::CountOption)
-    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true })),
+    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true }))
+    .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::blocking_multi_pop), blmpop),
 };
 
@@ -94,7 +96,8 @@ const BLMOVE: Command = Command {
     ])
     .flags(FLAGS.or(Flags::DENYOOM))
     .reply_size(ReplySize::CountOption)
-    .across_shards(AcrossShards::ByArguments(lmove_across_shards)),
+    .across_shards(AcrossShards::ByArguments(lmove_across_shards))
+    .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::Rewritten(rewrite::blocking_move), blmove),
 };
 
@@ -117,7 +120,8 @@ const BRPOPLPUSH: Command = Command {
     .across_shards(AcrossShards::Inspect(Inspection::MoveElement {
         from_left: false,
         to_left: true,
-    })),
+    }))
+    .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::Rewritten(rewrite::blocking_move), brpoplpush),
 };
 

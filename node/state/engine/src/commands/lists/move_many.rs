@@ -9,7 +9,8 @@ use crate::command::context::WriteCx;
 use crate::command::growth::MemoryGrowth;
 use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    AcrossShards, Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, token,
+    AcrossShards, Arg, Flags, Group, KeyAccess, Polling, Spec, block, double, integer, key, one_of,
+    token,
 };
 use crate::command::{Args, Command, Run};
 use crate::command::{Propagation, options};
@@ -44,7 +45,8 @@ const LMOVEM: Command = Command {
         .complexity("O(N) where N is the number of elements moved.")
         .flags(Flags::DENYOOM)
         .growth(MemoryGrowth::Unknown)
-        .across_shards(AcrossShards::Copy),
+        .across_shards(AcrossShards::Copy)
+        .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::lmovem), lmovem),
 };
 
@@ -68,7 +70,8 @@ const BLMOVEM: Command = Command {
     .complexity("O(N) where N is the number of elements moved.")
     .flags(Flags::BLOCKING.or(Flags::DENYOOM))
     .growth(MemoryGrowth::Unknown)
-    .across_shards(AcrossShards::Copy),
+    .across_shards(AcrossShards::Copy)
+    .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::lmovem), blmovem),
 };
 

@@ -7,7 +7,7 @@ use quoris_resp::Writer;
 use super::{finish_removal, parse_end, pop_event, push};
 use crate::command::context::WriteCx;
 use crate::command::spec::{
-    AcrossShards, Flags, Group, Inspection, KeyAccess, ReplySize, Spec, key, one_of, token,
+    AcrossShards, Flags, Group, Inspection, KeyAccess, Polling, ReplySize, Spec, key, one_of, token,
 };
 use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
@@ -26,7 +26,8 @@ const LMOVE: Command = Command {
         ])
         .flags(Flags::DENYOOM)
         .reply_size(ReplySize::CountOption)
-        .across_shards(AcrossShards::ByArguments(lmove_across_shards)),
+        .across_shards(AcrossShards::ByArguments(lmove_across_shards))
+        .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::Verbatim, lmove),
 };
 
@@ -47,7 +48,8 @@ const RPOPLPUSH: Command = Command {
     .across_shards(AcrossShards::Inspect(Inspection::MoveElement {
         from_left: false,
         to_left: true,
-    })),
+    }))
+    .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::Verbatim, |cx, args, reply| {
         move_element(cx, &args, reply, End::Back, End::Front)
     }),

@@ -7,7 +7,8 @@ use crate::command::context::WriteCx;
 use crate::command::growth::MemoryGrowth;
 use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    AcrossShards, Flags, Group, Inspection, KeyAccess, ReplySize, Spec, integer, key, one_of, token,
+    AcrossShards, Flags, Group, Inspection, KeyAccess, Polling, ReplySize, Spec, integer, key,
+    one_of, token,
 };
 use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::elements;
@@ -30,7 +31,8 @@ const LPOP: Command = Command {
     .complexity("O(N) where N is the number of elements removed")
     .flags(Flags::FAST)
     .growth(MemoryGrowth::PoppedElementsInReply)
-    .reply_size(ReplySize::CountArgument),
+    .reply_size(ReplySize::CountArgument)
+    .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::Verbatim, |cx, args, reply| {
         pop(cx, &args, reply, "lpop", End::Front)
     }),
@@ -57,7 +59,8 @@ const LMPOP: Command = Command {
         .flags(Flags::MOVABLE_KEYS)
         .growth(MemoryGrowth::Unknown)
         .reply_size(ReplySize::CountOption)
-        .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true })),
+        .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true }))
+        .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::multi_pop), lmpop),
 };
 

@@ -6,7 +6,9 @@ use super::limits;
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
-use crate::command::spec::{AcrossShards, Flags, Group, Inspection, KeyAccess, Spec, key, string};
+use crate::command::spec::{
+    AcrossShards, Flags, Group, Inspection, KeyAccess, Polling, Spec, key, string,
+};
 use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
 use crate::types::{Element, Set};
@@ -51,7 +53,8 @@ const SMOVE: Command = Command {
         ])
         .flags(Flags::FAST)
         .growth(MemoryGrowth::Unknown)
-        .across_shards(AcrossShards::Inspect(Inspection::MoveMember)),
+        .across_shards(AcrossShards::Inspect(Inspection::MoveMember))
+        .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::Verbatim, smove),
 };
 

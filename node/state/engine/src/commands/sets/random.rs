@@ -6,7 +6,7 @@ use crate::command::context::{ReadCx, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
 use crate::command::propagation::rewrite;
-use crate::command::spec::{Flags, Group, KeyAccess, ReplySize, Spec, integer, key};
+use crate::command::spec::{Flags, Group, KeyAccess, Polling, ReplySize, Spec, integer, key};
 use crate::command::{Args, Command, Run};
 use crate::command::{Propagation, options};
 use crate::commands::elements;
@@ -27,7 +27,8 @@ const SPOP: Command = Command {
         .complexity("O(N) where N is the number of members removed")
         .flags(Flags::FAST)
         .growth(MemoryGrowth::PoppedElementsInReply)
-        .reply_size(ReplySize::CountArgument),
+        .reply_size(ReplySize::CountArgument)
+        .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::spop), spop),
 };
 

@@ -8,8 +8,8 @@ use crate::command::context::WriteCx;
 use crate::command::growth::MemoryGrowth;
 use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    AcrossShards, Flags, Group, Inspection, KeyAccess, ReplySize, Spec, double, integer, key,
-    one_of, token,
+    AcrossShards, Flags, Group, Inspection, KeyAccess, Polling, ReplySize, Spec, double, integer,
+    key, one_of, token,
 };
 use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::popping::{self, MultiPopArgs};
@@ -33,7 +33,8 @@ const BZPOPMIN: Command = Command {
     .complexity("O(log(N)) with N being the number of elements in the sorted set.")
     .flags(FLAGS)
     .reply_size(ReplySize::CountOption)
-    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: false })),
+    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: false }))
+    .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::Rewritten(rewrite::blocking_pop), |cx, args, reply| {
         pop_or_block(cx, &args, reply, End::Min)
     }),
@@ -71,7 +72,8 @@ const BZMPOP: Command = Command {
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::Unknown)
     .reply_size(ReplySize::CountOption)
-    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true })),
+    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true }))
+    .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::blocking_multi_pop), bzmpop),
 };
 

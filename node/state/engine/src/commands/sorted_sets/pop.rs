@@ -11,7 +11,8 @@ use crate::command::growth::{MemoryGrowth, SORTED_SET_OVERHEAD};
 use crate::command::options::Keyword;
 use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    AcrossShards, Flags, Group, Inspection, KeyAccess, ReplySize, Spec, integer, key, one_of, token,
+    AcrossShards, Flags, Group, Inspection, KeyAccess, Polling, ReplySize, Spec, integer, key,
+    one_of, token,
 };
 use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::popping::{self, MultiPopArgs};
@@ -33,7 +34,8 @@ const ZPOPMIN: Command = Command {
     .complexity("O(M log N) where M is the number of popped members")
     .flags(Flags::FAST)
     .growth(MemoryGrowth::PoppedElementsInReply)
-    .reply_size(ReplySize::CountArgument),
+    .reply_size(ReplySize::CountArgument)
+    .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::Verbatim, |cx, args, reply| pop(cx, args, reply, End::Min)),
 };
 
@@ -65,7 +67,8 @@ const ZMPOP: Command = Command {
     .flags(Flags::MOVABLE_KEYS)
     .growth(MemoryGrowth::Unknown)
     .reply_size(ReplySize::CountOption)
-    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true })),
+    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true }))
+    .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::multi_pop), zmpop),
 };
 

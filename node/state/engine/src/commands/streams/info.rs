@@ -12,7 +12,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::help;
 use crate::error::{CommandError, NO_SUCH_KEY, Result};
 use crate::types::Stream;
-use crate::types::stream::{Group, Producers, StreamId};
+use crate::types::stream::{Consumer, Group, Producers, StreamId};
 
 pub(super) const COMMANDS: &[Command] = &[XINFO];
 
@@ -101,6 +101,13 @@ pub(super) fn write_progress(reply: &mut Writer<'_>, stream: &Stream, group: &Gr
     write_optional_integer_field(reply, "lag", stream.lag_of(group));
 }
 
+/// The latest time at which a consumer may have tried to read. A time that is too early would have
+/// cleanup jobs delete a consumer that is alive.
+pub(super) fn seen_at_ms(cx: &ReadCx<'_>, consumer: &Consumer) -> i64 {
+    let seen_at_ms = consumer.seen_at_ms.max(consumer.polled_at_ms.get());
+    cx.lookups.polls_known_since_ms.get().map_or(seen_at_ms, |ms| seen_at_ms.max(ms as i64))
+}
+
 fn consumers(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (key, name) = (cx.key(&args, 2), args.get(3));
     let stream = cx.get::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
@@ -112,7 +119,7 @@ fn consumers(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         write_field_name(reply, "name");
         reply.bulk(consumer.name());
         write_integer_field(reply, "pending", consumer.pending().len() as i64);
-        write_integer_field(reply, "idle", now_ms.saturating_sub(consumer.seen_at_ms).max(0));
+        write_integer_field(reply, "idle", now_ms.saturating_sub(seen_at_ms(cx, consumer)).max(0));
         let inactive = match consumer.active_at_ms {
             // The consumer has never been active.
             -1 => -1,
@@ -173,7 +180,7 @@ fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     write_integer_field(reply, "iids-duplicates", producers.duplicates as i64);
     if let Some(count) = full_limit {
         let count = if count == 0 { usize::MAX } else { count };
-        info_full::write_full(reply, stream, count);
+        info_full::write_full(cx, reply, stream, count);
         return Ok(());
     }
     write_integer_field(reply, "groups", stream.group_count() as i64);

@@ -3,12 +3,15 @@
 use quoris_resp::Writer;
 
 use super::codec::{write_entries, write_id};
-use super::info::{write_field_name, write_id_field, write_integer_field, write_progress};
+use super::info::{
+    seen_at_ms, write_field_name, write_id_field, write_integer_field, write_progress,
+};
+use crate::command::context::ReadCx;
 use crate::types::Stream;
 use crate::types::stream::{Consumer, Group, StreamId};
 
 /// Writes entries and groups, with at most `count` items per list.
-pub(super) fn write_full(reply: &mut Writer<'_>, stream: &Stream, count: usize) {
+pub(super) fn write_full(cx: &ReadCx<'_>, reply: &mut Writer<'_>, stream: &Stream, count: usize) {
     write_field_name(reply, "entries");
     write_entries(reply, stream.range(StreamId::MIN, StreamId::MAX).take(count));
     write_field_name(reply, "groups");
@@ -25,7 +28,7 @@ pub(super) fn write_full(reply: &mut Writer<'_>, stream: &Stream, count: usize) 
         write_field_name(reply, "consumers");
         reply.array(group.consumer_count());
         for consumer in group.consumers() {
-            write_consumer(reply, group, consumer, count);
+            write_consumer(cx, reply, group, consumer, count);
         }
     }
 }
@@ -43,12 +46,18 @@ fn write_group_pending(reply: &mut Writer<'_>, group: &Group, count: usize) {
     }
 }
 
-fn write_consumer(reply: &mut Writer<'_>, group: &Group, consumer: &Consumer, count: usize) {
+fn write_consumer(
+    cx: &ReadCx<'_>,
+    reply: &mut Writer<'_>,
+    group: &Group,
+    consumer: &Consumer,
+    count: usize,
+) {
     let pending = consumer.pending();
     reply.map(5);
     write_field_name(reply, "name");
     reply.bulk(consumer.name());
-    write_integer_field(reply, "seen-time", consumer.seen_at_ms);
+    write_integer_field(reply, "seen-time", seen_at_ms(cx, consumer));
     write_integer_field(reply, "active-time", consumer.active_at_ms);
     write_integer_field(reply, "pel-count", pending.len() as i64);
     write_field_name(reply, "pending");

@@ -10,17 +10,17 @@ use super::codec::{self, write_entry, write_entry_with_delivery, write_id};
 use super::display_name;
 use super::read::{streams_key_spec, write_key};
 use super::read_args::{ReadArgs, ReadKind};
-use crate::command::context::WriteCx;
+use crate::command::context::{ReadCx, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::{MemoryGrowth, PENDING_BYTES, SizeMeter};
 use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    AcrossShards, Flags, Group as CommandGroup, Inspection, KeyAccess, ReplySize, Spec, Traits,
-    block, integer, key, string, token,
+    AcrossShards, Flags, Group as CommandGroup, Inspection, KeyAccess, Polling, ReplySize, Spec,
+    Traits, block, integer, key, string, token,
 };
 use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result};
-use crate::keyspace::Key;
+use crate::keyspace::{Collection as _, Key};
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
@@ -52,7 +52,8 @@ const XREADGROUP: Command = Command {
     .growth(MemoryGrowth::Unknown)
     .reply_size(ReplySize::CountOption)
     .across_shards(AcrossShards::ByArguments(xreadgroup_across_shards))
-    .traits(Traits::CHANGES_READ_KEYS),
+    .traits(Traits::CHANGES_READ_KEYS)
+    .polling(Polling::Custom(poll)),
     run: Run::Write(Propagation::Rewritten(rewrite::pending_deliveries), xreadgroup),
 };
 
@@ -158,6 +159,30 @@ fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         reply.close_array(header, stream_count);
     }
     Ok(())
+}
+
+/// Finds nothing if the consumer exists in all streams, and none of them has an entry for it. Its
+/// seen time is then kept on this node only.
+fn poll(cx: &ReadCx<'_>, args: Args<'_>) -> Option<bool> {
+    let request = ReadArgs::parse(&args, ReadKind::Group).ok()?;
+    let ((group_name, consumer_name), now_ms) = (request.group?, cx.now_ms() as i64);
+    let idle_consumer = |index| {
+        let entry = cx.peek(&cx.key(&args, index))?;
+        let stream = Stream::in_ref(entry.value())?;
+        let group = stream.group(group_name)?;
+        let may_claim =
+            |idle_ms| stream.may_have_claimable(group_name, now_ms.saturating_sub(idle_ms));
+        let is_idle = args.get(request.id_index(index)) == b">"
+            && entry.expire_at_ms().is_none_or(|at_ms| at_ms > cx.now_ms())
+            && stream.last_entry_id() <= Some(group.last_id)
+            && !request.claim_idle_ms.is_some_and(may_claim);
+        Some((entry, group.consumer(consumer_name).filter(|_| is_idle)?))
+    };
+    for (entry, consumer) in request.keys().map(idle_consumer).collect::<Option<Vec<_>>>()? {
+        cx.touch(entry);
+        consumer.polled_at_ms.set(now_ms);
+    }
+    Some(request.block_ms.is_some())
 }
 
 fn no_group(key: &[u8], group: &[u8]) -> CommandError {

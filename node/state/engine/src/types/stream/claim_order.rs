@@ -70,6 +70,19 @@ impl ClaimOrder {
 }
 
 impl Stream {
+    /// Whether [`Stream::claimable`] may return an entry. There are no false negatives.
+    pub fn may_have_claimable(&self, group: &[u8], latest_ms: i64) -> bool {
+        const SEARCHED_MAX: usize = 1024;
+        let Some(group) = self.group(group) else { return false };
+        if group.claim_order().is_built() {
+            let mut idle = group.claim_order().until(latest_ms).enumerate();
+            return idle.any(|(index, (_, id))| index == SEARCHED_MAX || self.contains(id));
+        }
+        group.pending().iter().enumerate().any(|(index, (id, it))| {
+            index == SEARCHED_MAX || it.delivered_at_ms <= latest_ms && self.contains(*id)
+        })
+    }
+
     /// Returns up to `limit` pending entries last delivered at or before `latest_ms`, in claim
     /// order. Entries deleted from the stream are skipped and dropped from the index.
     pub fn claimable(&mut self, group: &[u8], latest_ms: i64, limit: usize) -> Vec<StreamId> {

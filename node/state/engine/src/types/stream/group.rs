@@ -8,6 +8,7 @@
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::cell::Cell;
 use core::ops::RangeBounds;
 
 use super::StreamId;
@@ -43,8 +44,11 @@ impl Pending {
 #[derive(Clone, Debug)]
 pub struct Consumer {
     name: Box<[u8]>,
-    /// Time of the last attempt to read or claim, in milliseconds since the Unix epoch.
+    /// Time of the last logged attempt to read or claim, in milliseconds since the Unix epoch.
     pub seen_at_ms: i64,
+    /// Time of the last attempt that this node has answered without a log entry, or `i64::MIN`. It
+    /// is not part of the replicated state.
+    pub polled_at_ms: Cell<i64>,
     /// Time of the last successful read or claim, or -1.
     pub active_at_ms: i64,
     pending: BTreeSet<StreamId>,
@@ -166,6 +170,7 @@ impl Group {
         let consumer = Consumer {
             name: name.into(),
             seen_at_ms: now_ms,
+            polled_at_ms: Cell::new(i64::MIN),
             active_at_ms: -1,
             pending: BTreeSet::new(),
         };
@@ -268,6 +273,10 @@ impl Group {
         {
             self.claim_order.remove(self.claim_key(id, pending), id);
         }
+    }
+
+    pub(super) fn claim_order(&self) -> &ClaimOrder {
+        &self.claim_order
     }
 
     /// Takes the claim order, building it if necessary. Return it with [`Group::set_claim_order`].
