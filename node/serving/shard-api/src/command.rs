@@ -126,6 +126,15 @@ impl CommandInfo {
         self.keys == Keys::None || self.command.spec.group == Group::Scripting
     }
 
+    /// Whether the reply to a read can depend on the expiry of keys that it does not name. `DBSIZE`
+    /// counts expired keys until they are removed.
+    pub fn reads_unnamed_keys(&self, args: &Args<'_>) -> bool {
+        self.read_variant.is_some()
+            || self.keys == Keys::None && self.command.spec.group != Group::Server
+            || commands::sort_pattern_acl_error(self.command, args).is_some()
+            || matches!(self.command.spec.key_specs[0], Some(keys) if keys.access == KeyAccess::NOT_KEY)
+    }
+
     /// Whether this is a node command that deletes keys, such as `MIGRATE`.
     pub fn deletes_keys(&self) -> bool {
         let specs = &self.command.spec.key_specs;

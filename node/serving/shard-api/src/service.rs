@@ -163,14 +163,22 @@ pub trait Reads {
     /// Whether a read might depend on an uncommitted write, and must therefore wait.
     fn may_observe_speculation(&self, command: &CommandInfo, args: &Args<'_>) -> bool;
 
-    /// Whether a read's reply might change if an entry stamped `now_ms` were applied first.
+    /// Whether a read's reply might change if an entry stamped `now_ms` were applied first. With
+    /// `is_probed`, this covers only the keys that it names.
     fn may_observe_expiry(
         &self,
         command: &CommandInfo,
         args: &Args<'_>,
         db: u16,
         now_ms: u64,
+        is_probed: bool,
     ) -> bool;
+
+    /// Starts to watch the keys that the next read does not name. No script may be running.
+    fn begin_expiry_probe(&self, now_ms: u64);
+
+    /// Whether that read has met something that an entry stamped `now_ms` might expire.
+    fn end_expiry_probe(&self) -> bool;
 
     /// Runs a read and writes its reply.
     ///

@@ -157,7 +157,7 @@ impl Speculation {
     /// Proposes the recorded writes, if the replies depend on their commit.
     pub(crate) fn finish(mut self) -> SpeculationEnd {
         let (entry, speculator) = (self.entry.take().expect("it finishes once"), &self.speculator);
-        if !entry.needs_commit() {
+        if !entry.needs_commit(&speculator.engine.unchecked().borrow()) {
             speculator.roll_back(entry, "");
             speculator.sequencer.fill_reservation(None);
             return SpeculationEnd::Read;

@@ -108,11 +108,24 @@ fn written_keys_cover_undeclared_keys_of_scripts_and_flushes() {
 }
 
 #[test]
-fn expiry_that_a_script_has_seen_needs_a_commit_and_stays_pending() {
-    let engine = RefCell::new(engine());
-    let (entry, _) = execute(&engine, &[]);
-    assert!(entry.needs_commit() && !entry.has_written());
-    assert!(engine.borrow().key_has_pending_expiry(0, b"volatile", stamp(0).now_ms));
+fn only_an_expiry_that_a_script_has_seen_needs_a_commit_and_it_stays_pending() {
+    for (call, needs_commit) in [
+        ("'EXISTS', 'volatile'", true),
+        ("'KEYS', '*'", true),
+        ("'EXISTS', 'set'", false),
+        ("'KEYS', 's*'", false),
+        ("'LPOP', 'absent'", false),
+    ] {
+        let mut session = Session { engine: engine(), ..Session::new(1) };
+        let script = format!("EVAL \"redis.call({call})\" 0");
+        // Caching the script is a write.
+        session.run_line(&script, false);
+        let engine = RefCell::new(session.engine);
+        let (entry, _) = execute(&engine, &[&script]);
+        assert!(!entry.has_written(), "{call}");
+        assert_eq!(entry.needs_commit(&engine.borrow()), needs_commit, "{call}");
+        assert!(engine.borrow().key_has_pending_expiry(0, b"volatile", stamp(0).now_ms));
+    }
 }
 
 #[test]

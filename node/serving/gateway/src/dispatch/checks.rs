@@ -19,6 +19,9 @@
 //! slower clock, could extend the key's lifetime afterwards. An expiry is *pending* when the clock
 //! has passed it but the last applied timestamp has not. If a read could observe one, the
 //! connection waits ([`ConnectionState::Expiry`]) until an entry with the current time has been applied.
+//! A scan or a script does not name all its keys. It runs with a *probe*, and only if it meets a pending
+//! expiry is its reply discarded, to run again after that wait. In a transaction it waits if any expiry
+//! is pending.
 //! Followers never wait: they see an expiry when it reaches them through the log.
 
 use quoris_engine::scripting::NO_REPLICAS;
@@ -100,7 +103,8 @@ impl Runner<'_> {
                     && (self.leader_state().has_pending_expiry
                         || !IS_DIRECT && (self.state.is_speculative || entry.uses_interpreter))
                 {
-                    self.check_read(entry, &parsed.args(input), session.options.db.get())?;
+                    let (args, db) = (parsed.args(input), session.options.db.get());
+                    self.check_read(entry, &args, db, /* is_probed */ !IS_DIRECT)?;
                 }
             }
             Subject::Transaction { transaction, conditions, has_checks } => {
@@ -109,7 +113,8 @@ impl Runner<'_> {
                     return Err(self.wait(ConnectionState::Speculation));
                 }
                 for (_, it) in transaction.requests().take_while(|_| access.reads) {
-                    self.check_read(gateway.registry.entry(it.command_index), &it.args, it.db)?;
+                    let entry = gateway.registry.entry(it.command_index);
+                    self.check_read(entry, &it.args, it.db, /* is_probed */ false)?;
                 }
             }
         }
@@ -149,7 +154,13 @@ impl Runner<'_> {
 
     /// Delays a read that could observe an uncommitted write or a pending expiry.
     #[inline(never)]
-    pub(super) fn check_read(&mut self, entry: &CommandEntry, args: &Args<'_>, db: u16) -> Checked {
+    pub(super) fn check_read(
+        &mut self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+        db: u16,
+        is_probed: bool,
+    ) -> Checked {
         if self.has_joined_batch {
             // It runs in the entry of the preceding write, at that timestamp.
             return Ok(());
@@ -165,14 +176,20 @@ impl Runner<'_> {
         {
             return Err(self.wait(ConnectionState::Speculation));
         }
+        let has_met_expiry = self.session.waits.has_met_expiry.take();
         if reads_keys
-            && !self.session.waits.time_committed.get()
-            && self.decides_expiry()
-            && service.may_observe_expiry(entry, args, db, self.state.now_ms)
+            && self.checks_expiry()
+            && (has_met_expiry
+                || service.may_observe_expiry(entry, args, db, self.state.now_ms, is_probed))
         {
             return Err(self.wait(ConnectionState::Expiry));
         }
         Ok(())
+    }
+
+    /// Whether a read must not observe a pending expiry.
+    pub(super) fn checks_expiry(&mut self) -> bool {
+        !self.session.waits.time_committed.get() && self.decides_expiry()
     }
 
     /// Delays a request whose keys a transaction across shards has locked.

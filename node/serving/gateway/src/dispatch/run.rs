@@ -243,9 +243,17 @@ impl<'a> Runner<'a> {
         }
         if !(writes || self.has_joined_batch) {
             self.count_command(entry);
+            let args = parsed.args(input);
+            // Commands that run during a script read no keys, and must leave its probe alone.
+            let is_probed = !IS_DIRECT
+                && entry.reads_unnamed_keys(&args)
+                && !self.state.is_running_script
+                && self.checks_expiry();
             return Ok(match variant {
-                Some(_) => self.run_script(entry, parsed.args(input), output),
-                None => self.execute_read(entry, parsed.args(input), output),
+                Some(_) => self.run_script(entry, args, is_probed, output),
+                None => self
+                    .execute_read(entry, args, is_probed, output)
+                    .unwrap_or_else(|| self.wait_for_expiry(entry, output)),
             });
         }
         if !IS_DIRECT && let Some(step) = self.poll(entry, parsed.args(input), output) {
@@ -385,19 +393,28 @@ impl<'a> Runner<'a> {
 
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    /// Runs a top-level read. Blocks the client if it is an `XREAD BLOCK` that finds nothing.
+    /// Runs a top-level read. Blocks the client if it is an `XREAD BLOCK` that finds nothing. Returns
+    /// `None`, without a reply, if it `is_probed` and has met a [pending expiry](super::checks).
     pub(super) fn execute_read(
         &mut self,
         entry: &CommandEntry,
         args: Args<'_>,
+        is_probed: bool,
         output: &mut Vec<u8>,
-    ) -> StepResult {
+    ) -> Option<StepResult> {
         let (reply_start, db) = (output.len(), self.session.options.db.get());
+        if is_probed {
+            self.gateway.service.begin_expiry_probe(self.state.now_ms);
+        }
         let (duration, result) = self.timed_read(db, entry, args, output);
+        if is_probed && self.gateway.service.end_expiry_probe() {
+            output.truncate(reply_start);
+            return None;
+        }
         if let Err(error) = result {
             if self.postpone_read(&error) {
                 output.truncate(reply_start);
-                return StepResult::ParkAndRetry(ConnectionState::InFlight);
+                return Some(StepResult::ParkAndRetry(ConnectionState::InFlight));
             }
             self.count_failure(entry, &error);
         }
@@ -406,7 +423,7 @@ impl<'a> Runner<'a> {
             && entry.may_block(&args)
         {
             output.truncate(reply_start);
-            return self.block(entry, args);
+            return Some(self.block(entry, args));
         }
         self.gateway.after_command(&ExecutedCommand {
             session: self.session,
@@ -416,7 +433,16 @@ impl<'a> Runner<'a> {
             duration,
         });
         apply_reply_mode(self.session, output, reply_start);
-        StepResult::Next
+        Some(StepResult::Next)
+    }
+
+    #[cold]
+    pub(super) fn wait_for_expiry(
+        &mut self,
+        entry: &CommandEntry,
+        output: &mut Vec<u8>,
+    ) -> StepResult {
+        self.refuse(entry, self.wait(ConnectionState::Expiry), output)
     }
 
     /// Answers a write that finds nothing as a read, or blocks its client. Returns `None` if the write
@@ -556,7 +582,7 @@ impl<'a> Runner<'a> {
         let is_watch = entry.multi_role == MultiRole::Watch;
         let checked = match entry.keys {
             _ if entry.observes_data && self.state.is_speculative => {
-                self.check_read(entry, &args, db)
+                self.check_read(entry, &args, db, /* is_probed */ false)
             }
             Keys::None => Ok(()),
             _ if is_watch && self.session.is_in_multi() => Ok(()),

@@ -1,5 +1,6 @@
 //! Dispatch of reads that run scripts, and of other commands while a script runs.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -35,15 +36,40 @@ impl Runner<'_> {
         &mut self,
         entry: &CommandEntry,
         args: Args<'_>,
+        is_probed: bool,
         output: &mut Vec<u8>,
     ) -> StepResult {
         let (command_index, mut request) = (entry.command_index, Vec::new());
         encode_command(&mut request, args.from(0));
-        self.run_on_fiber(output, move |runner, output| {
-            let (entry, spans) =
-                (runner.gateway.registry.entry(command_index), parse_spans(&request));
-            runner.execute_read(entry, Args::new(&request, &spans), output);
-        })
+        let discarded = Rc::new(Cell::new(None));
+        let step = self.run_on_fiber(output, {
+            let discarded = Rc::clone(&discarded);
+            move |runner, output| {
+                let (entry, spans) =
+                    (runner.gateway.registry.entry(command_index), parse_spans(&request));
+                let args = Args::new(&request, &spans);
+                if runner.execute_read(entry, args, is_probed, output).is_none() {
+                    discarded.set(Some(request));
+                }
+            }
+        });
+        if discarded.take().is_some() {
+            return self.wait_for_expiry(entry, output);
+        }
+        if matches!(step, StepResult::ParkAfter(_)) {
+            // It has yielded, so its request is consumed before it may have to run again.
+            let (session, rest) = (Rc::clone(self.session), self.session.async_command.take());
+            let rest = rest.expect("a script that has yielded is an asynchronous command");
+            *self.session.async_command.borrow_mut() = Some(Box::pin(async move {
+                rest.await?;
+                if let Some(request) = discarded.take() {
+                    session.waits.has_met_expiry.set(true);
+                    session.requeue(&request);
+                }
+                Ok(())
+            }));
+        }
+        step
     }
 
     /// Runs reads that include scripts. `read` appends their reply. Parks the connection if they

@@ -199,6 +199,8 @@ pub(crate) struct Waits {
     /// An entry that advances the shard's replicated clock was committed for this connection, so
     /// its next reads need no [`ConnectionState::Expiry`].
     pub(crate) time_committed: Cell<bool>,
+    /// Its next command is a script that has met a pending expiry after it had yielded.
+    pub(crate) has_met_expiry: Cell<bool>,
     /// Its forwarded commands or its read-only script took longer than the node timeout, and its
     /// connection has yet to check whether the client has closed in the meantime.
     pub(crate) has_slow_response: Cell<bool>,
@@ -432,6 +434,14 @@ impl Session {
     pub fn input_bytes(&self) -> usize {
         // The buffer is borrowed while its commands run.
         self.input.try_borrow().map_or(0, |input| input.bytes.len()) + self.read_ahead.bytes()
+    }
+
+    /// Makes the encoded `request` of the asynchronous command the next one to be dispatched.
+    pub(crate) fn requeue(&self, request: &[u8]) {
+        match self.proxy() {
+            Some(proxy) => proxy.state.borrow_mut().keep_commands(request.to_vec().into()),
+            None => drop(self.input.borrow_mut().bytes.splice(..0, request.iter().copied())),
+        }
     }
 
     /// Lets the connection run commands again.

@@ -20,7 +20,6 @@ use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 
-use quoris_engine::commands::sort_pattern_acl_error;
 use quoris_engine::{Args, Engine, KeyState, SpeculativeEntry};
 use quoris_resp::Span;
 use quoris_shard_api::{CommandInfo, Keys};
@@ -133,13 +132,10 @@ impl EngineCell {
     pub(crate) fn may_observe_speculation(&self, command: &CommandInfo, args: &Args<'_>) -> bool {
         let is_written = |index: usize| !self.is_key_committed(args, index);
         match command.keys {
-            _ if command.read_variant.is_some() => true,
+            _ if command.reads_unnamed_keys(args) => true,
             Keys::None => true,
             Keys::One(index) => is_written(index.into()),
-            Keys::Several(_) => {
-                sort_pattern_acl_error(command.command, args).is_some()
-                    || command.any_key(args, is_written)
-            }
+            Keys::Several(_) => command.any_key(args, is_written),
         }
     }
 

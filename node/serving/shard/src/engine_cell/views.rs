@@ -57,6 +57,8 @@ impl<'e> Metadata<'e> {
         fn prefetch(upcoming: &[Option<PrefetchTarget<'_>>]);
         fn has_pending_expiry(db: u16, now_ms: u64) -> bool;
         fn key_has_pending_expiry(db: u16, key: &[u8], now_ms: u64) -> bool;
+        fn begin_expiry_probe(now_ms: u64);
+        fn end_expiry_probe() -> bool;
         fn find_victims(
             policy: EvictionPolicy, bytes: usize, now_ms: u64, rng: &mut Rng, work: &mut WorkBudget
         ) -> Victims;

@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use quoris_engine::commands::sort_pattern_acl_error;
 use quoris_engine::scripting::{EvaluatedScripts, Script};
-use quoris_engine::spec::Group;
 use quoris_engine::{Args, KeyHasher, KeyState, Polled, PrefetchTarget, ReadParams, Result};
 use quoris_resp::Writer;
 use quoris_shard_api::{CommandInfo, Frontend, Keys, Memory, Reads, error};
@@ -45,23 +43,30 @@ impl<F: Frontend> Reads for Service<F> {
         args: &Args<'_>,
         db: u16,
         now_ms: u64,
+        is_probed: bool,
     ) -> bool {
         let engine = self.engine.metadata();
         let is_pending = |index: usize| engine.key_has_pending_expiry(db, args.get(index), now_ms);
         match command.keys {
-            // A script can read undeclared keys of any database.
-            _ if command.read_variant.is_some() => {
+            // A script can select any database.
+            _ if !is_probed && command.read_variant.is_some() => {
                 (0..engine.database_count()).any(|db| engine.has_pending_expiry(db, now_ms))
             }
-            // DBSIZE counts expired keys until they are removed.
-            Keys::None if command.command.spec.group == Group::Server => false,
-            Keys::None => engine.has_pending_expiry(db, now_ms),
-            _ if sort_pattern_acl_error(command.command, args).is_some() => {
+            _ if !is_probed && command.reads_unnamed_keys(args) => {
                 engine.has_pending_expiry(db, now_ms)
             }
+            Keys::None => false,
             Keys::One(index) => is_pending(index.into()),
             Keys::Several(_) => command.any_key(args, is_pending),
         }
+    }
+
+    fn begin_expiry_probe(&self, now_ms: u64) {
+        self.engine.metadata().begin_expiry_probe(now_ms);
+    }
+
+    fn end_expiry_probe(&self) -> bool {
+        self.engine.metadata().end_expiry_probe()
     }
 
     fn read(

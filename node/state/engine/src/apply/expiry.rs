@@ -2,7 +2,8 @@
 
 use alloc::vec::Vec;
 
-use crate::apply::engine::Engine;
+use crate::apply::engine::{Engine, ReadParams};
+use crate::command::{Args, Command, Run};
 use crate::keyspace::{ExpiryScan, ExpiryScanCursor};
 use crate::work::WorkBudget;
 
@@ -42,10 +43,29 @@ impl Engine {
         }
         let (database, key) = (self.keyspace.database(db), self.keyspace.key(key));
         database.may_have_expired(key.slot, now_ms)
-            && database.get(&key).is_some_and(|entry| match entry.expire_at_ms() {
-                Some(at_ms) if at_ms <= now_ms => at_ms > applied_ms,
-                _ => entry.earliest_element_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms),
-            })
+            && database.get(&key).is_some_and(|entry| entry.may_expire_between(applied_ms, now_ms))
+    }
+
+    /// Starts to detect whether scripts, and reads of keys that they do not name, meet something that
+    /// a log entry with timestamp `now_ms` might expire. There is one probe at a time, and a
+    /// [`SpeculativeEntry`](crate::SpeculativeEntry) needs it too.
+    pub fn begin_expiry_probe(&self, now_ms: u64) {
+        self.lookups.expiry_probe.begin(self.last_stamp.now_ms, now_ms);
+    }
+
+    /// Returns whether the reads since [`Engine::begin_expiry_probe`] have met such an expiry.
+    pub fn end_expiry_probe(&self) -> bool {
+        self.lookups.expiry_probe.end()
+    }
+
+    /// Makes the probe cover a command that is not a write and that no script has called.
+    pub fn probe_request(&self, db: u16, command: &Command, args: &Args<'_>) {
+        let params =
+            ReadParams { db, now_ms: 0, expiry_cutoff_ms: 0, seed: 0, updates_access: false };
+        match command.run {
+            Run::Read(_) => self.read_cx(params).probe_keys(command, args),
+            _ => self.read_cx(params).probe_all_keys(),
+        }
     }
 
     /// Runs one step of the scan for keys expired at `now_ms`, for the leader to propose in

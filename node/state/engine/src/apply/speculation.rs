@@ -79,7 +79,6 @@ impl WrittenKeys {
 /// written. An engine whose entry has written and is not committed must be discarded. No other
 /// entry may be applied in the meantime.
 #[must_use = "the entry must be committed or canceled"]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct SpeculativeEntry {
     /// `None` only while a command runs.
     entry: Option<SuspendedEntry>,
@@ -98,8 +97,6 @@ pub struct SpeculativeEntry {
     pub(crate) request: RequestWrites,
     write_count: u64,
     written: WrittenKeys,
-    /// Whether the entry's time may expire something that is live at the time of `base`.
-    may_expire: bool,
     /// Bytes that scripts may still add to `payload`.
     pub(crate) script_bytes_left: usize,
     pub(crate) script_rng: Rng,
@@ -170,8 +167,7 @@ impl SpeculativeEntry {
         script_bytes_max: usize,
     ) -> Self {
         let base = engine.last_stamp;
-        let mut databases = 0..engine.keyspace.database_count();
-        let may_expire = databases.any(|db| engine.has_pending_expiry(db, stamp.now_ms));
+        engine.begin_expiry_probe(stamp.now_ms);
         let mut payload = Vec::with_capacity(256);
         let (mut term_text, mut seed_text) = (itoa::Buffer::new(), itoa::Buffer::new());
         let guard =
@@ -192,7 +188,6 @@ impl SpeculativeEntry {
                 bits: alloc::vec![0; FILTER_BITS / 64].into(),
                 is_everything: false,
             },
-            may_expire,
             script_bytes_left: script_bytes_max,
             script_rng: Rng::new(!stamp.seed),
             script_reads: None,
@@ -478,9 +473,9 @@ impl SpeculativeEntry {
     }
 
     /// Whether the replies are valid only if the entry commits: it has written, or it may have seen
-    /// an expiry that is not committed.
-    pub fn needs_commit(&self) -> bool {
-        self.has_written() || self.may_expire
+    /// an expiry that is not committed. Its reads must have passed [`Engine::probe_request`].
+    pub fn needs_commit(&self, engine: &Engine) -> bool {
+        self.has_written() || engine.lookups.expiry_probe.is_hit()
     }
 
     pub fn term(&self) -> Term {

@@ -403,6 +403,11 @@ impl<'a, F: Frontend> Executor<'a, F> {
                 Writer::new(output, self.protocol).error(error.as_str());
                 result = Err(error);
             } else if call.kind == ItemKind::Node {
+                self.service.engine.borrow().probe_request(
+                    call.db,
+                    call.command.command,
+                    &call.args,
+                );
                 self.sink.run_node_command(call, output);
             } else if call.command.uses_interpreter {
                 script = self.run_script(index, call, output);
@@ -448,7 +453,9 @@ impl<'a, F: Frontend> Executor<'a, F> {
         if !call.kind.is_logged() {
             let params =
                 self.frontend.read_params(call.client, call.command, call.db, self.read_time_ms());
-            return service.engine.borrow().read(params, command, call.args, &mut reply);
+            let engine = service.engine.borrow();
+            engine.probe_request(call.db, command, &call.args);
+            return engine.read(params, command, call.args, &mut reply);
         }
         let result = self.speculation.run((call.db, None), command, call.args, &mut reply);
         if reply.is_truncated() {

@@ -125,6 +125,10 @@ impl<F: Frontend> Service<F> {
         let end = self.run_script(call, is_speculative, reply, |reply| {
             engine.read(params, variant.command, call.args, reply)
         });
+        if end.stop_reason.is_some() && !is_speculative {
+            // A script that was stopped must not run again.
+            engine.end_expiry_probe();
+        }
         (engine.end_script_reads(), end.calls)
     }
 }

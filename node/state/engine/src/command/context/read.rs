@@ -3,10 +3,12 @@
 use core::cell::{Cell, RefCell};
 
 use crate::command::scripting::Scripting;
-use crate::command::{Args, CommandTable};
+use crate::command::{Args, Command, CommandTable};
 use crate::error::{Result, WRONG_TYPE};
 use crate::keyspace::usage::{self, AccessClock};
-use crate::keyspace::{Collection, Database, Entry, Key, Keyspace, StringRef, ValueRef};
+use crate::keyspace::{
+    Collection, Database, Entry, ExpiryProbe, Key, Keyspace, StringRef, ValueRef,
+};
 use crate::rng::Rng;
 use crate::settings::Settings;
 
@@ -40,6 +42,7 @@ pub struct LookupStats {
     /// Before this time, in milliseconds since the Unix epoch, another node may have answered the
     /// [polls](crate::Engine::poll) of a consumer.
     pub polls_known_since_ms: Cell<Option<u64>>,
+    pub(crate) expiry_probe: ExpiryProbe,
 }
 
 impl LookupStats {
@@ -107,9 +110,45 @@ impl<'e> ReadCx<'e> {
         self.rng.borrow_mut().below(bound)
     }
 
-    /// Returns whether an entry is visible to clients, that is, not expired.
+    /// Returns whether an entry is visible to clients, that is, not expired. A command must ask this
+    /// for every key that it reads without naming it.
     pub fn is_live(&self, entry: &Entry) -> bool {
+        self.lookups.expiry_probe.observe(entry);
+        self.is_unexpired(entry)
+    }
+
+    #[inline]
+    fn is_unexpired(&self, entry: &Entry) -> bool {
         entry.expire_at_ms().is_none_or(|expire_at_ms| expire_at_ms > self.expiry_cutoff_ms)
+    }
+
+    /// Shows the keys that a request names to the [probe](crate::Engine::begin_expiry_probe).
+    pub(crate) fn probe_keys(&self, command: &Command, args: &Args<'_>) {
+        if self.may_hit_probe() {
+            command.find_key(args, |index, _| {
+                self.probe_key(args.get(index));
+                false
+            });
+        }
+    }
+
+    pub(crate) fn probe_key(&self, name: &[u8]) {
+        let probe = &self.lookups.expiry_probe;
+        if let Some(entry) = probe.until_ms().and_then(|_| self.keyspace.find(self.db, name)) {
+            probe.observe(entry);
+        }
+    }
+
+    /// Like [`ReadCx::probe_keys`], for a command outside the engine, which may read any key.
+    pub(crate) fn probe_all_keys(&self) {
+        if self.may_hit_probe() {
+            self.lookups.expiry_probe.hit();
+        }
+    }
+
+    fn may_hit_probe(&self) -> bool {
+        let found = self.lookups.expiry_probe.until_ms().zip(self.keyspace.try_database(self.db));
+        found.is_some_and(|(until_ms, database)| database.may_have_any_expired(until_ms))
     }
 
     /// Looks up an unexpired key, and updates the hit statistics and LRU/LFU metadata.
@@ -136,7 +175,7 @@ impl<'e> ReadCx<'e> {
     /// Looks up an unexpired key without updating statistics or LRU/LFU metadata.
     #[inline]
     pub fn peek(&self, key: &Key<'_>) -> Option<&'e Entry> {
-        self.database().get(key).filter(|entry| self.is_live(entry))
+        self.database().get(key).filter(|entry| self.is_unexpired(entry))
     }
 
     #[inline]

@@ -157,7 +157,10 @@ impl<W: Backend> Dispatcher<W> {
         }
         let found = rules::resolve_call(cx, self.backend.engine_version(), args)?;
         check_permissions()?;
-        let Some(command) = found else { return Ok(CallTarget::Node) };
+        let Some(command) = found else {
+            cx.probe_all_keys();
+            return Ok(CallTarget::Node);
+        };
         if command.is_write()
             && let Some(rejection) = self.backend.write_rejection()
         {
@@ -165,6 +168,9 @@ impl<W: Backend> Dispatcher<W> {
         }
         self.slots.check(cx, command, args)?;
         command.check_slots(cx.keyspace, cx.db, args)?;
+        if !command.is_write() {
+            cx.probe_keys(command, args);
+        }
         Ok(CallTarget::Command(command))
     }
 

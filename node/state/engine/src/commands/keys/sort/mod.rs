@@ -168,7 +168,10 @@ pub fn sort_pattern_acl_error(command: &Command, args: &Args<'_>) -> Option<Comm
 fn sort_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut query = Query::parse(&args, false)?;
     query.in_script = cx.in_script;
-    let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
+    let value = |name: &[u8]| {
+        cx.probe_key(name);
+        cx.value(&cx.keyspace.key(name))
+    };
     let key_lookup = KeyLookup { value: &value, now_ms: cx.expiry_cutoff_ms() };
     let sorted =
         sorted_elements(cx.value(&cx.key(&args, 1)), &query, &key_lookup, reply.remaining())?;
