@@ -100,6 +100,23 @@ fn mutate_randomly(session: &mut Session, rng: &mut Rng) {
     }
 }
 
+#[test]
+fn snapshot_is_complete_if_a_large_slot_is_emptied_during_its_walk() {
+    for steps in 1..6 {
+        let (mut session, mut body) = (Session::new(3), Vec::new());
+        // The slot of `{b}` precedes that of `{a}`.
+        for tag in ["a", "b"] {
+            run_batched(&mut session, &["MSET"], |n| vec![format!("{{{tag}}}{n}"), "x".repeat(50)]);
+        }
+        session.engine.begin_snapshot(false);
+        assert!((0..steps).all(|_| session.engine.write_snapshot(&mut body)));
+        run_batched(&mut session, &["DEL"], |n| vec![format!("{{b}}{n}")]);
+        while session.engine.write_snapshot(&mut body) {}
+        let restored = restore(&body).expect("the snapshot should load");
+        assert_eq!(restored.keyspace().database(0).len(), 16_000, "after {steps} steps");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 12,

@@ -312,5 +312,5 @@ fn count_keys(engine: &Engine) -> impl Iterator<Item = KeyCount> {
         let database = keyspace.database(db);
         KeyCount { db, keys: database.len(), expiring: database.expiring_len() }
     };
-    (0..keyspace.database_count()).filter(|db| !keyspace.database(*db).is_empty()).map(count)
+    (0..keyspace.used_database_count()).filter(|db| !keyspace.database(*db).is_empty()).map(count)
 }

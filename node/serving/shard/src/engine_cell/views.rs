@@ -77,7 +77,7 @@ impl<'e> Metadata<'e> {
 
     delegate! { self: &Self => self.0.keyspace();
         fn hasher() -> &KeyHasher;
-        fn database_count() -> u16;
+        fn used_database_count() -> u16;
         fn slots() -> &SlotStates;
         fn is_any_sealed() -> bool;
         fn placement() -> &Arc<Placement>;
@@ -93,7 +93,7 @@ impl<'e> Metadata<'e> {
     }
 
     pub(crate) fn blessed_key_count(&self) -> usize {
-        (0..self.database_count()).map(|db| self.0.keyspace().database(db).blessed_len()).sum()
+        (0..self.used_database_count()).map(|db| self.0.keyspace().database(db).blessed_len()).sum()
     }
 
     /// A speculative entry changes the sessions only when it commits.

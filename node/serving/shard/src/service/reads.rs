@@ -50,7 +50,7 @@ impl<F: Frontend> Reads for Service<F> {
         match command.keys {
             // A script can select any database.
             _ if !is_probed && command.read_variant.is_some() => {
-                (0..engine.database_count()).any(|db| engine.has_pending_expiry(db, now_ms))
+                (0..engine.used_database_count()).any(|db| engine.has_pending_expiry(db, now_ms))
             }
             _ if !is_probed && command.reads_unnamed_keys(args) => {
                 engine.has_pending_expiry(db, now_ms)

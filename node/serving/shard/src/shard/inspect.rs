@@ -220,5 +220,5 @@ impl KeyView<'_> {
 
 fn databases(engine: &Engine) -> impl Iterator<Item = &Database> {
     let keyspace = engine.keyspace();
-    (0..keyspace.database_count()).map(|db| keyspace.database(db))
+    (0..keyspace.used_database_count()).map(|db| keyspace.database(db))
 }

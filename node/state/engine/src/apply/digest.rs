@@ -59,7 +59,7 @@ impl Engine {
     pub fn slot_digest(&self, slot: Slot) -> u128 {
         let mut buffer = Vec::new();
         let mut sum = 0_u128;
-        for db in 0..self.keyspace.database_count() {
+        for db in 0..self.keyspace.used_database_count() {
             for entry in self.keyspace.database(db).slot_entries_with_staged(slot) {
                 sum = sum.wrapping_add(entry_digest(db, entry, &mut buffer));
             }

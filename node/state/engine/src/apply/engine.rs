@@ -517,7 +517,7 @@ impl EntryApplier<'_> {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
-        self.engine.keyspace.ensure_database(db);
+        self.engine.keyspace.use_database(db);
         if self.engine.snapshot_writer.is_some() {
             self.engine.reserve_for_rewrite(db, command, &args);
         }

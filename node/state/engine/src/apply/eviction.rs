@@ -230,7 +230,7 @@ impl Engine {
     }
 
     fn databases(&self) -> impl Iterator<Item = (u16, &Database)> {
-        (0..self.keyspace().database_count()).map(|db| (db, self.keyspace().database(db)))
+        (0..self.keyspace().used_database_count()).map(|db| (db, self.keyspace().database(db)))
     }
 
     /// Samples the evictable keys of all databases. Ends early if `work` runs out.

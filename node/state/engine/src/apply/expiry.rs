@@ -86,7 +86,7 @@ impl Engine {
             found: Vec::new(),
             has_more_fields: false,
         };
-        while cursor.db < self.keyspace.database_count() {
+        while cursor.db < self.keyspace.used_database_count() {
             let database = self.keyspace.database_mut(cursor.db);
             let is_complete = database.scan_expired(&mut cursor.db_cursor, &mut scan);
             expired.keys.extend(scan.found.drain(..).map(|key| (cursor.db, key)));

@@ -19,14 +19,13 @@
 use alloc::vec::Vec;
 
 use hashbrown::HashTable;
-use quoris_types::{SLOT_COUNT, Slot};
+use quoris_types::Slot;
 
 use super::ValueRef;
 use super::database::Database;
 use super::expiry_hint::{ExpiryHint, ExpiryWindow};
 use super::key::Key;
 use super::layout::Entry;
-use super::min_tree::MinTree;
 use super::table::SlotTable;
 use crate::work::WorkBudget;
 
@@ -78,10 +77,7 @@ impl Database {
     #[inline]
     pub(super) fn lower_expiry_bound(&mut self, key: &Key<'_>, earliest_expiry_ms: Option<u64>) {
         let Some(at_ms) = earliest_expiry_ms else { return };
-        if self.expiry_bounds.is_empty() {
-            self.expiry_bounds = MinTree::new(SLOT_COUNT, u64::MAX);
-        }
-        self.expiry_bounds.lower(key.slot.index(), at_ms);
+        self.expiry_bounds.lower(key.slot.index(), at_ms, self.slots.is_dense());
         self.last_expiring_slot = key.slot.index();
         if let Some(SlotTable::Many(parts)) = self.slots.get_mut(key.slot.index()) {
             parts.lower_expiry_bound(key.hash, at_ms);
@@ -113,13 +109,14 @@ impl Database {
                 *cursor = ExpiryScanCursor { slot, part: 0 };
             }
             let since_ms = self.expiry_bounds.get(slot);
-            let Some(earliest_ms) = self.slots[slot].scan_expired(&mut cursor.part, since_ms, scan)
-            else {
+            let table = self.slots.get_mut(slot).expect("a slot with a bound has a table");
+            let Some(earliest_ms) = table.scan_expired(&mut cursor.part, since_ms, scan) else {
                 return false;
             };
             self.expiry_bounds.set(slot, earliest_ms);
             *cursor = ExpiryScanCursor { slot: slot + 1, part: 0 };
         }
+        self.expiry_bounds.tighten(scan.now_ms);
         *cursor = ExpiryScanCursor::default();
         true
     }

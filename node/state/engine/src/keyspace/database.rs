@@ -13,16 +13,15 @@
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use quoris_types::{SLOT_COUNT, Slot};
 
 use super::Expiry;
+use super::by_slot::{SlotBounds, SlotTables, consume_index};
 use super::detached::Detached;
 use super::key::{Key, KeyHasher};
 use super::layout::Entry;
-use super::min_tree::MinTree;
 use super::prefetch;
 use super::table::{EntryLocation, SlotTable};
 use super::usage::{AccessClock, WriteSequence};
@@ -30,22 +29,23 @@ use super::value::Content;
 use super::write_hooks::WriteHooks;
 use crate::keyspace::migration::UnservedSlots;
 
-/// Number of slots per group. Per-group key counts make finding the nth key fast.
-const GROUP_LEN: usize = 128;
+/// A database becomes [dense](super::by_slot) with this many occupied slots, and sparse again with
+/// this many keys.
+const DENSE_SLOTS_MIN: usize = 1024;
+const SPARSE_KEYS: usize = 64;
 
 /// Average bytes that a key takes in its hash table.
 pub(crate) const TABLE_BYTES_PER_KEY: usize = 16;
 
+const LOCATED: &str = "the entry has been located";
+
 /// One numbered database.
 #[derive(Debug, Default)]
 pub struct Database {
-    /// One table per slot, allocated when the first key is inserted.
-    pub(super) slots: Vec<SlotTable>,
-    /// Key count of each group of [`GROUP_LEN`] slots.
-    group_lens: Vec<usize>,
-    /// Per-slot lower bound on the next expiration; see [`super::active_expire`]. Allocated with
-    /// the first TTL.
-    pub(super) expiry_bounds: MinTree,
+    pub(super) slots: SlotTables,
+    pub(super) expiry_bounds: SlotBounds,
+    /// It is dense from its first key on, because it serves most requests.
+    pub(super) is_default: bool,
     /// The index of the slot in which a TTL was last set. A hint for [`super::sample`].
     pub(super) last_expiring_slot: usize,
     key_count: usize,
@@ -150,8 +150,9 @@ impl Database {
 
     #[inline]
     fn last_borrowed_bytes(&self) -> usize {
-        self.last_borrowed
-            .map_or(0, |(slot, location)| self.slots[slot].at(location).memory_bytes())
+        self.last_borrowed.map_or(0, |(slot, location)| {
+            self.slots.get(slot).expect(LOCATED).at(location).memory_bytes()
+        })
     }
 
     /// Adds `last_borrowed` to `entry_bytes`. Must precede any change that moves entries.
@@ -214,7 +215,7 @@ impl Database {
             self.last_borrowed = Some((slot, location));
             self.entry_bytes -= self.last_borrowed_bytes();
         }
-        let entry = self.slots[slot].at_mut(location);
+        let entry = self.slots.get_mut(slot).expect(LOCATED).at_mut(location);
         if let Some(hooks) = &mut self.hooks {
             hooks.before_modify(key, entry, self.snapshot_mark);
         }
@@ -294,9 +295,10 @@ impl Database {
     /// Inserts an entry. The key must not exist.
     pub fn insert(&mut self, key: &Key<'_>, mut entry: Entry, hasher: &KeyHasher) {
         self.count_last_borrowed();
-        if self.slots.is_empty() {
-            self.slots.resize_with(SLOT_COUNT, SlotTable::default);
-            self.group_lens.resize(SLOT_COUNT / GROUP_LEN, 0);
+        if !self.slots.is_dense() && (self.is_default || self.slots.sparse_len() >= DENSE_SLOTS_MIN)
+        {
+            self.slots.make_dense();
+            self.expiry_bounds.make_dense();
         }
         if let Some(hooks) = &mut self.hooks {
             hooks.on_insert(key);
@@ -307,9 +309,8 @@ impl Database {
         let earliest_expiry_ms = entry.refresh_expiry_hint();
         self.lower_expiry_bound(key, earliest_expiry_ms);
         self.key_count += 1;
-        self.group_lens[key.slot.index() / GROUP_LEN] += 1;
         self.entry_bytes += entry.memory_bytes();
-        self.slots[key.slot.index()].insert(key.hash, entry, hasher);
+        self.slots.for_insert(key.slot.index()).insert(key.hash, entry, hasher);
     }
 
     /// Removes an entry and returns it, so a snapshot that still needs the entry must copy it.
@@ -346,7 +347,12 @@ impl Database {
     #[inline]
     pub(super) fn subtract_keys(&mut self, slot: Slot, keys: usize) {
         self.key_count -= keys;
-        self.group_lens[slot.index() / GROUP_LEN] -= keys;
+        if self.slots.on_removed(slot.index(), keys) {
+            self.expiry_bounds.set(slot.index(), u64::MAX);
+        } else if self.key_count <= SPARSE_KEYS && self.slots.is_dense() && !self.is_default {
+            self.slots.make_sparse();
+            self.expiry_bounds.make_sparse(&self.slots);
+        }
     }
 
     /// Subtracts a removed entry from the TTL, blessed and memory counters.
@@ -373,9 +379,11 @@ impl Database {
         Some(self.get_mut(key)?.grow_string(len))
     }
 
-    /// Returns whether the slot tables were never allocated.
-    pub(super) fn was_never_used(&self) -> bool {
-        self.slots.is_empty()
+    /// Returns whether it has no tables to free.
+    pub(super) fn has_no_tables(&self) -> bool {
+        self.key_count == 0
+            && !self.slots.is_dense()
+            && self.detached_tables.entries().next().is_none()
     }
 
     /// Updates the count of keys with a TTL after an expiration time changed.
@@ -434,12 +442,7 @@ impl Database {
 
     /// The tables that are not empty, with their slots.
     fn occupied_tables(&self) -> impl Iterator<Item = (Slot, &SlotTable)> {
-        let groups = self.slots.chunks(GROUP_LEN).zip(&self.group_lens).enumerate();
-        let tables = groups.filter(|(_, (_, keys))| **keys > 0).flat_map(|(group, (tables, _))| {
-            let first = group * GROUP_LEN;
-            tables.iter().enumerate().map(move |(offset, table)| (first + offset, table))
-        });
-        let occupied = tables.filter(|(_, table)| table.len() > 0);
+        let occupied = self.slots.occupied(0..SLOT_COUNT);
         occupied.filter_map(|(index, table)| Some((Slot::new(index as u16)?, table)))
     }
 
@@ -451,21 +454,6 @@ impl Database {
             let found = visible.find(|(_, table)| consume_index(&mut index, table.len()));
             return found.map(|(slot, _)| slot.index());
         }
-        let group = self.group_lens.iter().position(|&len| consume_index(&mut index, len))?;
-        let first = group * GROUP_LEN;
-        let slots = self.slots[first..].iter();
-        slots
-            .map(SlotTable::len)
-            .position(|len| consume_index(&mut index, len))
-            .map(|offset| first + offset)
+        self.slots.slot_of_nth_key(index)
     }
-}
-
-/// Returns true if `index` is below `len`. Otherwise subtracts `len` from it.
-fn consume_index(index: &mut usize, len: usize) -> bool {
-    let is_within = *index < len;
-    if !is_within {
-        *index -= len;
-    }
-    is_within
 }

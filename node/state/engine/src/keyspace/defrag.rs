@@ -37,11 +37,17 @@ impl Keyspace {
         let mut moved = 0;
         while !work.is_exhausted() {
             work.charge(1);
-            let Some(database) = self.databases.get_mut(cursor.db) else {
+            let Some(database) = self.databases[..usize::from(self.used_count)].get_mut(cursor.db)
+            else {
                 return (moved > 0).then_some(moved);
             };
             database.count_last_borrowed();
-            match database.slots.get_mut(cursor.slot).map(|slot| slot.part_by_index(cursor.part)) {
+            let slot = database.slots.next_occupied(cursor.slot).map(|(slot, _)| slot);
+            if let Some(slot) = slot.filter(|slot| *slot != cursor.slot) {
+                *cursor = DefragCursor { db: cursor.db, slot, ..DefragCursor::default() };
+            }
+            let table = slot.and_then(|slot| database.slots.get_mut(slot));
+            match table.map(|table| table.part_by_index(cursor.part)) {
                 None => *cursor = DefragCursor { db: cursor.db + 1, ..DefragCursor::default() },
                 Some(None) => (cursor.slot, cursor.part, cursor.bucket) = (cursor.slot + 1, 0, 0),
                 Some(Some(table)) if cursor.bucket >= table.num_buckets() => {

@@ -50,9 +50,7 @@ impl Database {
         };
         let table = core::mem::take(table);
         self.subtract_keys(slot, table.len());
-        if !self.expiry_bounds.is_empty() {
-            self.expiry_bounds.set(slot.index(), u64::MAX);
-        }
+        self.expiry_bounds.set(slot.index(), u64::MAX);
         let is_saving = self.saving().is_some();
         let tables = if is_saving {
             &mut self.detached_tables.unsaved
@@ -113,7 +111,7 @@ impl Database {
 impl Keyspace {
     /// Empties `slots` in all databases by detaching their tables.
     pub(crate) fn detach_slots(&mut self, slots: &SlotSet) {
-        for database in &mut self.databases {
+        for database in self.databases.iter_mut().filter(|it| it.len_with_staged() > 0) {
             database.tables_of(slots).iter().for_each(|table| database.detach(table));
         }
     }
@@ -121,7 +119,9 @@ impl Keyspace {
     /// Runs one step of freeing detached slots. Returns true if it is done or must wait for a
     /// snapshot.
     pub(crate) fn purge(&mut self, work: &mut WorkBudget) -> bool {
-        let Keyspace { databases, garbage, .. } = self;
-        databases.iter_mut().all(|database| database.purge(garbage, work))
+        let Keyspace { databases, garbage, used_count, .. } = self;
+        databases[..usize::from(*used_count)]
+            .iter_mut()
+            .all(|database| database.purge(garbage, work))
     }
 }

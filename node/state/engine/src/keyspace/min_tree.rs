@@ -30,11 +30,6 @@ impl MinTree {
         tree
     }
 
-    #[inline]
-    pub(super) fn is_empty(&self) -> bool {
-        self.levels.is_empty()
-    }
-
     /// Returns the time at `index`, or `u64::MAX` if it is out of range.
     #[inline]
     pub(super) fn get(&self, index: usize) -> u64 {

@@ -18,6 +18,7 @@
 
 mod active_expire;
 pub(crate) mod boxed;
+mod by_slot;
 mod colocation;
 mod database;
 mod defrag;
@@ -78,6 +79,8 @@ const GARBAGE_MAX: usize = 16;
 pub struct Keyspace {
     hasher: KeyHasher,
     databases: Vec<Database>,
+    /// See [`Keyspace::used_database_count`].
+    used_count: u16,
     /// Large values removed since the last `take_garbage`.
     garbage: Vec<Garbage>,
     /// Flushed databases that the snapshot in progress still needs.
@@ -99,9 +102,10 @@ impl Keyspace {
     pub fn new(databases: u16, hasher: KeyHasher) -> Self {
         let databases = (0..databases).map(|_| Database::default()).collect();
         let (garbage, flushed, slots) = (Vec::new(), Vec::new(), SlotStates::default());
-        Keyspace {
+        let mut keyspace = Keyspace {
             hasher,
             databases,
+            used_count: 0,
             garbage,
             flushed,
             slots,
@@ -110,7 +114,9 @@ impl Keyspace {
             flush_epoch: 0,
             pre_image_limit: Arc::default(),
             undo_databases: Vec::new(),
-        }
+        };
+        keyspace.configure_databases();
+        keyspace
     }
 
     /// The hasher of this shard, part of the replicated state.
@@ -122,9 +128,27 @@ impl Keyspace {
         self.databases.len() as u16
     }
 
+    /// The databases from this number on have never been written. Recurring work skips them, so it
+    /// does not depend on the `databases` setting. The number can differ between replicas.
+    pub fn used_database_count(&self) -> u16 {
+        self.used_count
+    }
+
+    fn used_databases(&self) -> &[Database] {
+        &self.databases[..usize::from(self.used_count)]
+    }
+
+    /// Prepares database `number` for a write.
+    #[inline]
+    pub(crate) fn use_database(&mut self, number: u16) {
+        if number >= self.used_count {
+            self.ensure_database(number);
+            self.used_count = number + 1;
+        }
+    }
+
     /// Creates database `number` if it does not exist. Databases beyond the `databases` setting are
     /// not visible to clients.
-    #[inline]
     pub(crate) fn ensure_database(&mut self, number: u16) {
         if number >= self.database_count() {
             self.databases.resize_with(number as usize + 1, Database::default);
@@ -157,6 +181,7 @@ impl Keyspace {
 
     /// Swaps two databases. No slot import may be in progress.
     pub fn swap(&mut self, first: u16, second: u16) {
+        self.use_database(first.max(second));
         self.databases.swap(first as usize, second as usize);
         self.configure_database(first);
         self.configure_database(second);
@@ -174,6 +199,7 @@ impl Keyspace {
         now_ms: u64,
         clock: usage::AccessClock,
     ) -> PriorState {
+        debug_assert!(db < self.used_count, "the database is in use");
         let (database, hasher) = (&mut self.databases[db as usize], &self.hasher);
         let (prior_state, replaced) = database.upsert(key, content, expiry, now_ms, clock, hasher);
         if let Some(replaced) = replaced {
@@ -191,11 +217,13 @@ impl Keyspace {
         key: &Key<'_>,
         make: impl FnOnce() -> Entry,
     ) -> &mut Entry {
+        debug_assert!(db < self.used_count, "the database is in use");
         self.databases[db as usize].get_or_insert(key, &self.hasher, make)
     }
 
     /// Inserts an entry. The key must not exist.
     pub fn insert(&mut self, db: u16, key: &Key<'_>, entry: Entry) {
+        self.use_database(db);
         self.databases[db as usize].insert(key, entry, &self.hasher)
     }
 
@@ -236,10 +264,9 @@ impl Keyspace {
         if database.snapshot_db_number().is_some() {
             self.flushed.push(database);
         } else if self.garbage.len() >= GARBAGE_MAX {
-            // Even one key costs a table per slot, so repeated flushes in one entry must not pile
-            // up.
+            // One key can cost a table per slot, so repeated flushes in one entry must not pile up.
             drop(database);
-        } else if !database.was_never_used() {
+        } else if !database.has_no_tables() {
             self.garbage.push(Garbage::from_databases(alloc::vec![database]));
         }
     }
@@ -260,7 +287,8 @@ impl Keyspace {
     pub(crate) fn unsaved_databases(
         &mut self,
     ) -> (impl Iterator<Item = &mut Database>, &KeyHasher) {
-        let databases = self.databases.iter_mut().chain(&mut self.flushed);
+        let used = &mut self.databases[..usize::from(self.used_count)];
+        let databases = used.iter_mut().chain(&mut self.flushed);
         (databases.filter(|database| database.snapshot_db_number().is_some()), &self.hasher)
     }
 
@@ -272,6 +300,6 @@ impl Keyspace {
 
     /// The sum of [`Database::used_bytes`].
     pub fn used_bytes(&self) -> usize {
-        self.databases.iter().map(Database::used_bytes).sum()
+        self.used_databases().iter().map(Database::used_bytes).sum()
     }
 }

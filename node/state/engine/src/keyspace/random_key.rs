@@ -26,7 +26,7 @@ impl Database {
         random_below: &mut dyn FnMut(usize) -> usize,
         filter: &mut dyn FnMut(&Entry) -> bool,
     ) -> Option<&Entry> {
-        let table = &self.slots[self.slot_of_nth_key(random_below(self.len()))?];
+        let table = self.slots.get(self.slot_of_nth_key(random_below(self.len()))?)?;
         let range_count_bits = (table.len() / KEYS_PER_RANGE).checked_ilog2().unwrap_or(0);
         let range_index = random_below(1 << range_count_bits) as u64;
         let range_width_bits = POSITION_BITS - range_count_bits;

@@ -5,7 +5,7 @@
 //! Unlike [`super::random_key`], the result may depend on table layout, because only the leader
 //! samples. Adjacent entries are taken together, since hashing has already randomized their order.
 
-use quoris_types::Slot;
+use quoris_types::{SLOT_COUNT, Slot};
 
 use super::database::Database;
 use super::layout::Entry;
@@ -47,24 +47,23 @@ impl Database {
         let (mut found, mut visited) = (0, 0);
         // Visit consecutive slots, wrapping around at most once. `next` is not
         // reduced modulo the slot count, so that it can be compared with `end`.
-        let mut next = if is_sparse { rng.below(self.slots.len()) } else { first_slot };
-        let end = next + self.slots.len();
+        let mut next = if is_sparse { rng.below(SLOT_COUNT) } else { first_slot };
+        let end = next + SLOT_COUNT;
         while found < count && next < end && visited < SAMPLE_WORK_MAX {
-            let index = next % self.slots.len();
-            next += 1;
-            if is_sparse && self.expiry_bounds.get(index) == u64::MAX {
-                // No key in this slot has a TTL: skip to the next slot that has one.
-                let next_with_ttl = self.expiry_bounds.next_due(index, u64::MAX - 1);
-                next = next_with_ttl.map_or(next - index - 1 + self.slots.len(), |target| {
-                    next - index - 1 + target
-                });
-                visited += 1;
+            let index = next % SLOT_COUNT;
+            let candidate = if is_sparse {
+                self.expiry_bounds.next_due(index, u64::MAX - 1)
+            } else {
+                self.slots.next_occupied(index).map(|(slot, _)| slot)
+            };
+            if candidate != Some(index) {
+                next = end.min(next - index + candidate.unwrap_or(SLOT_COUNT));
+                visited += usize::from(is_sparse);
                 continue;
             }
-            if self.slots[index].len() > 0 {
-                let slot = self.sample_slot(index, count - found, volatile_only, rng, visit);
-                (found, visited) = (found + slot.found, visited + slot.work);
-            }
+            next += 1;
+            let slot = self.sample_slot(index, count - found, volatile_only, rng, visit);
+            (found, visited) = (found + slot.found, visited + slot.work);
         }
         if visited >= SAMPLE_WORK_MAX && found < count {
             // Slots whose keys with a TTL were deleted cannot be skipped. The remaining ones may
@@ -72,7 +71,7 @@ impl Database {
             let index = self.last_expiring_slot;
             visited += self.sample_slot(index, count - found, volatile_only, rng, visit).work;
         }
-        visited + (next + self.slots.len() - end) / SKIPS_PER_WORK_UNIT + 1
+        visited + (next + SLOT_COUNT - end) / SKIPS_PER_WORK_UNIT + 1
     }
 
     /// A large slot is split into parts. This starts at a random one, and continues if deletions
@@ -85,7 +84,10 @@ impl Database {
         rng: &mut Rng,
         visit: &mut dyn FnMut(&'a Entry),
     ) -> SlotSample {
-        let (table, mut sample, mut taken) = (&self.slots[index], SlotSample::default(), 0);
+        let (mut sample, mut taken) = (SlotSample::default(), 0);
+        let Some(table) = self.slots.get(index).filter(|table| table.len() > 0) else {
+            return sample;
+        };
         if Slot::new(index as u16).is_none_or(|slot| self.is_staged(slot)) {
             return sample;
         }

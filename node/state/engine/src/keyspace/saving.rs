@@ -20,7 +20,7 @@ use core::ops::ControlFlow;
 use core::sync::atomic::Ordering::Relaxed;
 use core::sync::atomic::{AtomicBool, AtomicUsize};
 
-use quoris_types::Slot;
+use quoris_types::{SLOT_COUNT, Slot};
 
 use super::Keyspace;
 use super::database::Database;
@@ -166,7 +166,7 @@ impl Keyspace {
     /// Starts a point-in-time snapshot of all databases.
     pub(crate) fn begin_saving(&mut self) {
         self.pre_image_limit.is_exceeded.store(false, Relaxed);
-        for (number, database) in (0..).zip(&mut self.databases) {
+        for (number, database) in (0..self.used_count).zip(&mut self.databases) {
             database.begin_saving(number, Arc::clone(&self.pre_image_limit));
         }
     }
@@ -174,13 +174,15 @@ impl Keyspace {
     /// See [`Engine::pre_image_bytes`](crate::Engine::pre_image_bytes).
     pub(crate) fn pre_image_bytes(&self) -> usize {
         let flushed_bytes: usize = self.flushed.iter().map(Database::used_bytes).sum();
-        let savings = self.databases.iter().chain(&self.flushed).filter_map(Database::saving);
+        let savings =
+            self.used_databases().iter().chain(&self.flushed).filter_map(Database::saving);
         flushed_bytes + savings.map(|saving| saving.pre_images.bytes).sum::<usize>()
     }
 
     /// A lower bound for the memory that abandoning the snapshot would free.
     pub(crate) fn unshared_pre_image_bytes(&self) -> usize {
-        let savings = self.databases.iter().chain(&self.flushed).filter_map(Database::saving);
+        let savings =
+            self.used_databases().iter().chain(&self.flushed).filter_map(Database::saving);
         savings.map(|saving| saving.pre_images.unshared_bytes).sum()
     }
 
@@ -235,29 +237,31 @@ impl Database {
     ) -> Option<usize> {
         let mark = self.snapshot_mark;
         let saving = self.hooks.as_mut()?.saving.as_mut()?;
-        while let Some(table) = self.slots.get(saving.slot) {
-            if table.len() > 0 {
-                let (part, next) = table.part_at_position(saving.position);
-                let mut lookahead = part.iter().skip(PREFETCH_DISTANCE);
-                let flow = part.iter().try_for_each(|entry| {
-                    if let Some(upcoming) = lookahead.next() {
-                        prefetch(upcoming.byte_ptr(0));
-                    }
-                    if entry.snapshot_mark() != mark {
-                        save(entry)?;
-                        entry.set_snapshot_mark(mark);
-                    }
-                    ControlFlow::Continue(())
-                });
-                if flow.is_continue() {
-                    saving.slot += usize::from(next.is_none());
-                    saving.position = next.unwrap_or(0);
-                }
-                return Some(part.len());
-            }
-            saving.slot += 1;
+        let Some((slot, table)) = self.slots.next_occupied(saving.slot) else {
+            saving.slot = SLOT_COUNT;
+            return self.save_detached();
+        };
+        if slot != saving.slot {
+            // The previous table may have been emptied in the middle of its walk.
+            (saving.slot, saving.position) = (slot, 0);
         }
-        self.save_detached()
+        let (part, next) = table.part_at_position(saving.position);
+        let mut lookahead = part.iter().skip(PREFETCH_DISTANCE);
+        let flow = part.iter().try_for_each(|entry| {
+            if let Some(upcoming) = lookahead.next() {
+                prefetch(upcoming.byte_ptr(0));
+            }
+            if entry.snapshot_mark() != mark {
+                save(entry)?;
+                entry.set_snapshot_mark(mark);
+            }
+            ControlFlow::Continue(())
+        });
+        if flow.is_continue() {
+            saving.slot += usize::from(next.is_none());
+            saving.position = next.unwrap_or(0);
+        }
+        Some(part.len())
     }
 
     pub(crate) fn has_pre_images(&self) -> bool {

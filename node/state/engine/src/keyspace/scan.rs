@@ -36,12 +36,12 @@ impl Database {
         visit: &mut dyn FnMut(&'a Entry),
     ) -> u64 {
         let mut remaining = count;
-        let (first_slot, mut from) = (cursor % SLOT_COUNT as u64, cursor / SLOT_COUNT as u64);
-        for slot in first_slot as usize..self.slots.len() {
+        let first_slot = (cursor % SLOT_COUNT as u64) as usize;
+        for (slot, _) in self.slots.occupied(first_slot..SLOT_COUNT) {
+            let from = if slot == first_slot { cursor / SLOT_COUNT as u64 } else { 0 };
             if let Some(next) = self.scan_slot(slot, from, &mut remaining, hasher, visit) {
                 return next * SLOT_COUNT as u64 + slot as u64;
             }
-            from = 0;
         }
         0
     }

@@ -32,13 +32,13 @@ impl Database {
         }
     }
 
-    /// Like [`Database::tables_of`], for one slot.
-    pub(super) fn tables_of_slot(&self, slot: Slot) -> impl Iterator<Item = Slot> + use<> {
-        let numbers = match self.colocated_slot {
-            None => slot.number()..slot.number() + 1,
-            Some(own) => 0..if own == slot { SLOT_COUNT as u16 } else { 0 },
+    /// Like [`Database::tables_of`], for one slot and without empty tables.
+    pub(super) fn tables_of_slot(&self, slot: Slot) -> impl Iterator<Item = Slot> {
+        let indexes = match self.colocated_slot {
+            None => slot.index()..slot.index() + 1,
+            Some(own) => 0..if own == slot { SLOT_COUNT } else { 0 },
         };
-        numbers.filter_map(Slot::new)
+        self.slots.occupied(indexes).filter_map(|(index, _)| Slot::new(index as u16))
     }
 
     /// Returns whether a table is not served, so that background tasks must skip it.
@@ -68,6 +68,7 @@ impl Keyspace {
     /// Tells a database its colocated slot, and which of its tables are not served.
     pub(super) fn configure_database(&mut self, db: u16) {
         let database = &mut self.databases[usize::from(db)];
+        database.is_default = db == 0;
         database.colocated_slot = self.placement.colocation().database_slot(db);
         database.unserved = match (self.slots.unserved(), database.colocated_slot) {
             (Some(unserved), Some(slot)) => unserved.all.contains(slot).then(|| {

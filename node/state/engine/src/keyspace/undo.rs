@@ -63,7 +63,7 @@ impl Keyspace {
     /// Records the changes to database `db` from now on. Flushes and swaps are not recorded.
     pub(crate) fn record_undo(&mut self, db: u16) {
         if !self.undo_databases.contains(&db) {
-            self.ensure_database(db);
+            self.use_database(db);
             self.undo_databases.push(db);
             self.database_mut(db).hooks_or_default().undo = Some(UndoLog::default());
         }

@@ -190,7 +190,7 @@ impl Scratch {
                 engine.keyspace.delete(db, &engine.keyspace.key(name));
             }
         }
-        let mut databases = 0..engine.keyspace.database_count();
+        let mut databases = 0..engine.keyspace.used_database_count();
         debug_assert!(
             databases.all(|db| engine.keyspace.database(db).is_empty()),
             "an uncopied key"

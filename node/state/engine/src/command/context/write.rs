@@ -97,6 +97,7 @@ impl WriteCx<'_> {
 
     /// Returns a context for another database. The caller must have validated `db`.
     pub fn in_database(&mut self, db: u16) -> WriteCx<'_> {
+        self.keyspace.use_database(db);
         if self.keyspace.is_recording_undo() {
             self.keyspace.record_undo(db);
         }

@@ -90,7 +90,7 @@ fn flushdb(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 fn flushall(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     options::check_flush_mode(&args, 1, SYNTAX)?;
     check_no_sealed_slots(cx)?;
-    (0..cx.keyspace_mut().database_count()).for_each(|db| cx.flush(db));
+    (0..cx.keyspace_mut().used_database_count()).for_each(|db| cx.flush(db));
     cx.record_flush(None);
     reply.ok();
     Ok(())
@@ -101,7 +101,7 @@ fn flush_slot(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     if !cx.keyspace_mut().slots().serves(slot) {
         return Err(SLOT_MIGRATING);
     }
-    for db in 0..cx.keyspace_mut().database_count() {
+    for db in 0..cx.keyspace_mut().used_database_count() {
         let cx = &mut cx.in_database(db);
         let keys = cx.keyspace.database(db).slot_entries(slot).map(|entry| entry.key().to_vec());
         for bytes in keys.collect::<Vec<_>>() {
