@@ -50,6 +50,31 @@ fn active_defrag_reduces_fragmentation() {
 }
 
 #[test]
+fn active_defrag_moves_the_elements_of_large_collections() {
+    let node =
+        Node::start(&["--active-defrag-ignore-bytes", "1mb", "--enable-debug-command", "yes"]);
+    run_script(
+        &node,
+        "local long = string.rep('x', 500) for i = 1, 20000 do redis.call('hset', 'h', i, long)
+         redis.call('sadd', 's', long .. i) redis.call('zadd', 'z', i, long .. i) end",
+    );
+    run_script(
+        &node,
+        "local long = string.rep('x', 500) for i = 1, 20000 do if i % 8 > 0 then
+         redis.call('hdel', 'h', i) redis.call('srem', 's', long .. i)
+         redis.call('zrem', 'z', long .. i) end end",
+    );
+    let (fragmented_bytes, digest) =
+        (info_field(&node, "allocator_frag_bytes"), query_text(node.address(), "DEBUG DIGEST"));
+    assert!(fragmented_bytes > 15_000_000, "{fragmented_bytes}");
+    assert_eq!(query_text(node.address(), "CONFIG SET activedefrag yes"), "OK");
+    wait::until("all collections are defragmented", || {
+        (info_field(&node, "allocator_frag_bytes") < fragmented_bytes / 3).then_some(())
+    });
+    assert_eq!(query_text(node.address(), "DEBUG DIGEST"), digest);
+}
+
+#[test]
 fn memory_usage_counts_the_value() {
     let node = Node::start(&[]);
     assert_eq!(query_text(node.address(), "SETRANGE key 9999 x"), "10000");

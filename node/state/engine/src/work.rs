@@ -10,6 +10,9 @@
 /// Bytes that can be copied in about the time it takes to visit one entry.
 const BYTES_PER_UNIT: usize = 64;
 
+/// Units for one allocation and one deallocation.
+pub(crate) const UNITS_PER_MOVE: usize = 4;
+
 /// The limit and consumption of one step, in work units.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkBudget {
@@ -35,6 +38,12 @@ impl WorkBudget {
     #[inline]
     pub fn charge_bytes(&mut self, bytes: usize) {
         self.charge_indivisible(bytes / BYTES_PER_UNIT);
+    }
+
+    /// Charges the reallocation of `bytes`.
+    pub(crate) fn charge_move(&mut self, bytes: usize) {
+        self.charge(UNITS_PER_MOVE);
+        self.charge_bytes(bytes);
     }
 
     /// Charges work that could not be split, capped at the remaining budget.

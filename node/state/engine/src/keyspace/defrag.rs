@@ -7,14 +7,13 @@
 use super::Keyspace;
 use super::layout::Entry;
 use super::value::ValueRef;
-use crate::work::WorkBudget;
+use crate::types::{Hash, Set, SortedSet};
+use crate::work::{UNITS_PER_MOVE, WorkBudget};
 
-/// Collections with more allocations or bytes are not moved, since they fill whole pages anyway.
+/// Collections with more allocations or bytes are not moved in one step. Only their elements are
+/// moved, over several.
 const ALLOCATIONS_MAX: usize = 16;
 const BYTES_MAX: usize = 16 << 10;
-
-/// Work units for one allocation and one deallocation.
-const WORK_UNITS_PER_MOVE: usize = 4;
 
 /// Position of an incremental defragmentation pass.
 #[derive(Debug, Default)]
@@ -24,6 +23,8 @@ pub struct DefragCursor {
     /// Index of the sub-table within the slot; a large slot is split into several.
     part: usize,
     bucket: usize,
+    /// Position within the collection in that bucket.
+    element: usize,
 }
 
 impl Keyspace {
@@ -55,7 +56,12 @@ impl Keyspace {
                 }
                 Some(Some(table)) => {
                     let entry = table.get_bucket_mut(cursor.bucket);
+                    let from = core::mem::take(&mut cursor.element);
                     if let Some(entry) = entry.filter(|entry| entry.key().len() <= BYTES_MAX) {
+                        if let Some(next) = move_elements(entry, from, work) {
+                            cursor.element = next;
+                            continue;
+                        }
                         database.entry_bytes -= entry.memory_bytes();
                         reallocate(entry, work);
                         database.entry_bytes += entry.memory_bytes();
@@ -66,6 +72,16 @@ impl Keyspace {
             }
         }
         Some(moved)
+    }
+}
+
+/// Returns the position at which `work` has run out, if it has. The size of the entry is unchanged.
+fn move_elements(entry: &mut Entry, from: usize, work: &mut WorkBudget) -> Option<usize> {
+    match entry.value() {
+        ValueRef::Hash(_) => entry.collection_mut::<Hash>()?.defragment(from, work),
+        ValueRef::Set(_) => entry.collection_mut::<Set>()?.defragment(from, work),
+        ValueRef::SortedSet(_) => entry.collection_mut::<SortedSet>()?.defragment(from, work),
+        ValueRef::String(_) | ValueRef::List(_) | ValueRef::Boxed(_) => None,
     }
 }
 
@@ -81,6 +97,6 @@ fn reallocate(entry: &mut Entry, work: &mut WorkBudget) {
     let bytes = (allocations <= ALLOCATIONS_MAX).then(|| entry.memory_bytes());
     let bytes = bytes.filter(|bytes| *bytes <= BYTES_MAX);
     entry.reallocate(bytes.is_some());
-    work.charge(WORK_UNITS_PER_MOVE * (1 + bytes.map_or(0, |_| 2 * allocations)));
+    work.charge(UNITS_PER_MOVE * (1 + bytes.map_or(0, |_| 2 * allocations)));
     work.charge_bytes(bytes.unwrap_or(entry.key().len()));
 }

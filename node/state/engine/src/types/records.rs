@@ -22,6 +22,7 @@ use super::packed::{Encoded, buffer};
 use super::segments::Segments;
 use super::size::with_allocation_slack;
 use crate::types::prefetch;
+use crate::work::WorkBudget;
 
 const CHUNK_RECORDS: usize = 32;
 /// Size of a chunk's header of end offsets.
@@ -30,6 +31,9 @@ const HEADER_BYTES: usize = 2 * CHUNK_RECORDS;
 const INLINE_BYTES_MAX: usize = 256;
 /// Flag in the end offset of an external record. Offsets never reach it: 64 + 32 * 256 bytes.
 const EXTERNAL_FLAG: u16 = 1 << 15;
+
+/// Longer records fill whole pages, so they are not defragmented.
+const MOVED_BYTES_MAX: usize = 16 << 10;
 
 /// Variable-length byte records, addressed by index.
 #[derive(Clone, Debug, Default)]
@@ -201,6 +205,32 @@ impl Records {
     /// Estimates the number of allocations, counting one more per 64 KiB of an external record.
     pub fn allocation_count(&self) -> usize {
         self.chunks.len() + self.external.as_ref().map_or(0, |external| external.allocation_count())
+    }
+
+    /// Reallocates the records from index `from` on, except those that a clone shares. Returns the
+    /// index at which `work` has run out, or `None` at the end.
+    pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {
+        for index in from..self.len {
+            if index > from && work.is_exhausted() {
+                return Some(index);
+            }
+            work.charge(1);
+            let Some(chunk) = self.chunks.get_unshared(index / CHUNK_RECORDS) else { continue };
+            if index.is_multiple_of(CHUNK_RECORDS) {
+                work.charge_move(chunk.bytes.len());
+                chunk.bytes = chunk.bytes.as_slice().to_vec();
+            }
+            if let RecordLocation::External(number) = chunk.get(index % CHUNK_RECORDS)
+                && let Some(Some(record)) =
+                    self.external_mut().records.get_unshared(number as usize)
+                && record.is_unique()
+                && record.len() <= MOVED_BYTES_MAX
+            {
+                work.charge_move(record.len());
+                *record = Arc::from(&**record);
+            }
+        }
+        None
     }
 
     /// Removes a record and leaves its index vacant.

@@ -56,6 +56,15 @@ impl<T: Clone> Segments<T> {
         }
     }
 
+    /// Like [`Segments::get_mut`], but returns `None` instead of copying a shared segment.
+    pub fn get_unshared(&mut self, index: usize) -> Option<&mut T> {
+        let tail_start = self.full.len() * SEGMENT_LEN;
+        match self.full.get_mut(index / SEGMENT_LEN) {
+            Some(segment) => Some(&mut Arc::get_mut(segment)?[index % SEGMENT_LEN]),
+            None => Some(&mut self.tail[index - tail_start]),
+        }
+    }
+
     pub fn push(&mut self, item: T) {
         let len = self.tail.len();
         if len == SEGMENT_LEN {

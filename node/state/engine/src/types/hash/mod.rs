@@ -25,6 +25,7 @@ use super::packed::{Element, Encoded, Entries};
 use super::table::{LookupPrefetch, Table};
 use crate::settings::Settings;
 use crate::types::{Expiry, KeyHasher, prefetch_whole};
+use crate::work::WorkBudget;
 
 pub(super) use expiry_index::ExpiryIndex;
 pub use fields::{Fields, Record, Records};
@@ -78,6 +79,19 @@ impl Hash {
             Repr::Timed(timed) => Repr::Timed(Box::new(timed.snapshot_copy())),
         };
         Hash { repr }
+    }
+
+    /// Reallocates the fields of a large hash from position `from` on. Returns the position at which
+    /// `work` has run out, or `None` at the end.
+    pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {
+        match &mut self.repr {
+            Repr::Listpack(_) => None,
+            Repr::Table(table) => table.defragment(from, work),
+            Repr::Timed(timed) => match &mut **timed {
+                TimedHash::Listpack(_) => None,
+                TimedHash::Table(timed) => timed.table.defragment(from, work),
+            },
+        }
     }
 
     /// Returns the number of fields, including expired ones.

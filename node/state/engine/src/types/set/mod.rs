@@ -26,6 +26,7 @@ use super::packed::{Element, Encoded, Entries};
 use super::table::LookupPrefetch;
 use crate::settings::Settings;
 use crate::types::{KeyHasher, prefetch_whole};
+use crate::work::WorkBudget;
 
 pub use members::Members;
 
@@ -74,6 +75,13 @@ impl Default for Set {
 }
 
 impl Set {
+    /// Reallocates the members of a large set from position `from` on. Returns the position at which
+    /// `work` has run out, or `None` at the end.
+    pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {
+        let Repr::Table(set_table) = &mut self.repr else { return None };
+        set_table.table.defragment(from, work)
+    }
+
     /// Returns a copy for a snapshot. It shares storage with the original, so it is fast at any
     /// size, but it supports only iteration, not lookup or modification.
     #[must_use]

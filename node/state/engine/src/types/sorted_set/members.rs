@@ -20,6 +20,7 @@ use crate::types::KeyHasher;
 use crate::types::records::Records;
 use crate::types::segments::Segments;
 use crate::types::size::INDEX_BYTES_PER_ELEMENT;
+use crate::work::WorkBudget;
 
 /// Bytes of a record before the member.
 const SCORE_BYTES: usize = size_of::<f64>();
@@ -54,6 +55,11 @@ struct Table {
 }
 
 impl Members {
+    /// See [`Records::defragment`].
+    pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {
+        self.records.defragment(from, work)
+    }
+
     pub fn new(hasher: KeyHasher) -> Self {
         Members {
             hasher,

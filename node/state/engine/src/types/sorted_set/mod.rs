@@ -23,6 +23,7 @@ use tree::{Element, SortKey};
 use crate::settings::Settings;
 use crate::types::KeyHasher;
 use crate::types::LazyFreeable;
+use crate::work::WorkBudget;
 
 /// `ZSCAN` returns sets up to this size in one call, as Redis does for a listpack.
 const SINGLE_SCAN_LEN_MAX: usize = 128;
@@ -121,6 +122,13 @@ impl Default for SortedSet {
 }
 
 impl SortedSet {
+    /// Reallocates the members of a large set from position `from` on. Returns the position at which
+    /// `work` has run out, or `None` at the end.
+    pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {
+        let Repr::Large(large) = &mut self.repr else { return None };
+        large.members.defragment(from, work)
+    }
+
     /// Returns a copy for a snapshot. It shares storage with the original, so it is fast at any
     /// size, but it supports only iteration, not lookup or modification.
     #[must_use]

@@ -22,6 +22,7 @@ use self::index::Index;
 pub(crate) use self::lookup_prefetch::LookupPrefetch;
 use super::packed::{Element, Encoded, decode_entry, element};
 use super::records::Records;
+use crate::work::WorkBudget;
 
 /// Entries of `WIDTH` elements each; the first element of an entry is its key.
 #[derive(Clone, Debug)]
@@ -43,6 +44,11 @@ impl<const WIDTH: usize> Table<WIDTH> {
     pub fn snapshot_copy(&self) -> Self {
         let (hasher, index, records) = (self.hasher, Index::default(), self.records.clone());
         Table { hasher, index, records }
+    }
+
+    /// See [`Records::defragment`].
+    pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {
+        self.records.defragment(from, work)
     }
 
     #[inline]
