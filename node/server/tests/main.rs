@@ -24,5 +24,6 @@ mod slot_stats;
 mod support;
 mod tls;
 mod tracking;
+mod unlogged;
 mod users;
 mod watch;

@@ -3,6 +3,7 @@
 
 mod cluster_command;
 mod connection;
+mod cost;
 mod divergence;
 mod followers;
 mod functions;

@@ -220,6 +220,7 @@ impl Sequencer {
     fn submit(&self, term: Option<Term>, proposal: Proposal) {
         let Some(group) = self.group.try_get() else { return };
         self.stats.entries_proposed.update(|count| count + 1);
+        self.stats.bytes_proposed.update(|bytes| bytes + proposal.payload.len() as u64);
         self.in_flight.update(|count| count + 1);
         group.propose_in_term(term.filter(|_| !self.engine.is_invalid()), proposal);
     }

@@ -3,6 +3,7 @@
 mod boundaries;
 mod colocation;
 mod corrupt_payloads;
+mod cost;
 mod determinism;
 mod expiry;
 mod files;
