@@ -76,7 +76,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }}, port {{ $labels.port }}, is out of memory and rejects writes'
-          description: 'The node has reached maxmemory and cannot evict keys. Raise the limit, add a shard, or set a maxmemory-policy.'
+          description: 'The node has reached maxmemory and cannot evict keys. Raise the limit, add a shard, or set a maxmemory-policy. A lack of disk space causes the same error code.'
       - alert: QuorisDiskAlmostFull
         expr: 'quoris_disk_free_bytes / quoris_disk_total_bytes < 0.1'
         for: 5m
@@ -85,6 +85,14 @@ groups:
         annotations:
           summary: 'The disk of {{ $labels.instance }}, port {{ $labels.port }}, has {{ $value | humanizePercentage }} left'
           description: 'A node with a full disk acknowledges no writes and steps down as leader. Free space or enlarge the disk.'
+      - alert: QuorisOutOfDiskSpace
+        expr: 'quoris_disk_writable_bytes == 0'
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }}, port {{ $labels.port }}, has no disk space for more data'
+          description: 'A snapshot of more data would not fit. The shard rejects writes that add data, or this node falls behind. Delete keys, free space or enlarge the disk.'
       - alert: QuorisDiskFillingUp
         expr: 'predict_linear(quoris_disk_free_bytes[6h], 86400) < 0 and quoris_disk_free_bytes / quoris_disk_total_bytes < 0.5'
         for: 1h
@@ -115,7 +123,14 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }}, port {{ $labels.port }}, cannot write to archive-dir'
-          description: 'Point-in-time recovery past the last backup needs the archive. Once archive-backlog-size is reached, the archive will have a gap.'
+          description: 'Point-in-time recovery past the last backup needs the archive. Once archive-backlog-size or the disk budget is reached, the archive will have a gap.'
+      - alert: QuorisArchiveGap
+        expr: 'increase(quoris_archive_gaps_total[1h]) > 0'
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }}, port {{ $labels.port }}, has dropped log that was not archived'
+          description: 'Point-in-time recovery cannot pass a gap in the archive. Repair the archive, then take a new backup.'
       - alert: QuorisBackupTooOld
         expr: 'time() - quoris_backup_last_success_timestamp_seconds > 26 * 3600'
         for: 1h

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use quoris_storage::disk::DiskSpace;
 use quoris_storage::{Disk, DiskFile, DiskLock, MemoryDisk, OpenMode};
 
 /// The data directory, on the machine's own disk.
@@ -59,6 +60,10 @@ impl Disk for Mounts {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         self.disk_of(path).lock(path)
+    }
+
+    fn space(&self, dir: &Path) -> io::Result<DiskSpace> {
+        self.disk_of(dir).space(dir)
     }
 }
 

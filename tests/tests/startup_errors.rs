@@ -226,15 +226,14 @@ fn full_disk_stops_acknowledging_writes() {
     wait::until("the topology group has a leader", || {
         query(node.address(), "ACL SETUSER app").ok().filter(|reply| text(reply) == "OK")
     });
-    let value = "v".repeat(1 << 20);
     let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
-    let first_failure =
-        (0..100).find_map(|number| match conn.call(&["SET", &format!("key:{number}"), &value]) {
-            Ok(reply) if text(&reply) == "OK" => None,
-            other => Some((number, other)),
-        });
-    let (acknowledged, _) = first_failure.expect("100 values of 1 MiB do not fit on a 24 MiB disk");
-    assert!(acknowledged > 0, "{}", node.log());
+    assert_eq!(text(&conn.call(&["SET", "key", "1"]).expect("the server replies")), "OK");
+    let pid = node.pid().expect("the node is running");
+    let ballast = format!("/proc/{pid}/root{}/ballast", path_text(&data));
+    fs::write(ballast, vec![0; 24 << 20]).expect_err("the disk is smaller");
+    // The disk budget admits a deletion, but this one needs a new block.
+    let deletion = conn.call(&["DEL", "key", &"k".repeat(64 << 10)]);
+    assert!(!matches!(&deletion, Ok(reply) if text(reply) == "1"), "{deletion:?}");
     // Even a small write on a new connection now fails.
     let later = query(node.address(), "SET small 1");
     assert!(!matches!(&later, Ok(reply) if text(reply) == "OK"), "{later:?}");

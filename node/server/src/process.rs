@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quoris_config::LogLevel;
-use quoris_gateway::process::{CpuUse, DiskUse, MemoryUse, Process};
+use quoris_gateway::process::{CpuUse, MemoryUse, Process};
 use quoris_gateway::trace::Trace;
 use quoris_shard::AttributedMemory;
 use rustix::process::{Resource, getrlimit};
@@ -198,10 +198,6 @@ impl Process for SystemProcess {
         CpuUse { user, system, thread_user, thread_system }
     }
 
-    fn disk(&self, directory: &Path) -> Option<DiskUse> {
-        disk_usage(directory)
-    }
-
     fn id(&self) -> u32 {
         std::process::id()
     }
@@ -316,12 +312,6 @@ fn rss_bytes() -> u64 {
     read_kilobytes("/proc/self/status", "VmRSS:") * 1024
 }
 
-fn disk_usage(directory: &Path) -> Option<DiskUse> {
-    let disk = rustix::fs::statvfs(directory).ok()?;
-    let bytes = |blocks| disk.f_frsize * blocks;
-    Some(DiskUse { total: bytes(disk.f_blocks), free: bytes(disk.f_bavail) })
-}
-
 /// Returns the value of `name` in a file of `name: number kB` lines, or 0 if it is missing.
 fn read_kilobytes(path: &str, name: &str) -> u64 {
     let text = fs::read_to_string(path).unwrap_or_default();
@@ -364,13 +354,5 @@ mod tests {
     fn reads_resident_set_size() {
         assert!(read_kilobytes("/proc/self/status", "VmRSS:") > 0);
         assert_eq!(read_kilobytes("/proc/self/status", "NoSuchThing:"), 0);
-    }
-
-    #[test]
-    fn reads_disk_usage() {
-        let disk =
-            disk_usage(&std::env::temp_dir()).expect("the temporary directory has a file system");
-        assert!(disk.free <= disk.total && disk.total > 0, "{disk:?}");
-        assert_eq!(disk_usage(Path::new("/no/such/directory")), None);
     }
 }

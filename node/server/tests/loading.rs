@@ -78,6 +78,10 @@ impl Disk for SlowDisk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         self.0.lock(path)
     }
+
+    fn space(&self, dir: &Path) -> io::Result<quoris_storage::disk::DiskSpace> {
+        self.0.space(dir)
+    }
 }
 
 impl DiskFile for SlowFile {

@@ -168,6 +168,9 @@ pub struct AppendReply {
     /// Microseconds from the arrival of the request to this reply, including the sync.
     #[prost(uint64, tag = "8")]
     pub ack_delay_us: u64,
+    /// Absent if the follower's disk has no known limit.
+    #[prost(message, optional, tag = "9")]
+    pub disk: ::core::option::Option<DiskReport>,
     #[prost(oneof = "append_reply::Result", tags = "1, 2, 3")]
     pub result: ::core::option::Option<append_reply::Result>,
 }
@@ -187,6 +190,19 @@ pub mod append_reply {
         #[prost(message, tag = "3")]
         HigherVote(super::Vote),
     }
+}
+/// The state of a replica's disk budget.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskReport {
+    /// The bytes by which the data may grow before a snapshot no longer fits.
+    #[prost(uint64, tag = "1")]
+    pub writable_bytes: u64,
+    /// The same if the replica had its volume to itself.
+    #[prost(uint64, tag = "2")]
+    pub volume_writable_bytes: u64,
+    /// The log exceeds its budget and is being compacted.
+    #[prost(bool, tag = "3")]
+    pub is_compacting: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProbeDiskReply {

@@ -42,8 +42,8 @@ pub struct ArchiveOptions {
     pub dir: PathBuf,
     /// How long an entry may remain unarchived. Each member multiplies it by one plus its rank.
     pub base_delay: Duration,
-    /// Maximum bytes of unarchived log to retain. Beyond that, the log is purged anyway, which may
-    /// leave a gap in the archive.
+    /// Maximum bytes of unarchived log to retain. Beyond that or the disk budget, the log is purged
+    /// anyway, which may leave a gap in the archive.
     pub backlog_bytes_max: u64,
 }
 
@@ -58,6 +58,9 @@ pub struct ArchiveStatus {
     pub failures: u64,
     /// Whether the most recent attempt failed.
     pub is_failing: bool,
+    /// How often since startup this member has purged unarchived entries, or found the archive to
+    /// lack purged ones.
+    pub gaps: u64,
 }
 
 /// Publishes the archiver's status and accepts flush requests. Cheap to clone.
@@ -88,15 +91,24 @@ impl ArchiveHandle {
     /// failed.
     pub(crate) async fn flush(&self, index: Option<LogIndex>) {
         let failures = self.status().failures;
-        self.flush_index.send_modify(|requested| *requested = index.max(*requested));
-        if self.status().last < index {
-            self.wakeup.notify_one();
-        }
+        self.request_flush(index);
         // `self` keeps the sender alive.
         let _ = self
             .watch()
             .wait_for(|status| status.last >= index || status.failures > failures)
             .await;
+    }
+
+    /// Like [`ArchiveHandle::flush`], without waiting.
+    pub(crate) fn request_flush(&self, index: Option<LogIndex>) {
+        self.flush_index.send_modify(|requested| *requested = index.max(*requested));
+        if self.status().last < index {
+            self.wakeup.notify_one();
+        }
+    }
+
+    pub(crate) fn record_gap(&self) {
+        self.status.send_modify(|status| status.gaps += 1);
     }
 
     /// Stores this node's archive watermarks. Each states that all writes acknowledged before some
@@ -232,6 +244,7 @@ impl Archiver {
                     last = range.first.0 - 1,
                     "entries are missing from the archive; take a new backup"
                 );
+                self.handle.record_gap();
             }
             let (archive, log_dir, node) = (
                 self.handle.archive(generation),

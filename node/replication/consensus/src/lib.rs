@@ -82,6 +82,8 @@
 //! loads the file on another thread, keeps serving the cluster bus meanwhile, and swaps its state
 //! at the end.
 //!
+//! The free disk space limits the log and the data (module `log::budget`).
+//!
 //! The log can also be archived for point-in-time recovery. Followers normally do the copying, and
 //! purging waits for the archive.
 //!

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quoris_storage::disk::IoPressure;
+use quoris_storage::disk::{DiskSpace, IoPressure};
 use quoris_storage::{DataDir, Disk, DiskFile, DiskLock, OpenMode};
 use tokio::time::Instant;
 
@@ -144,6 +144,11 @@ impl Disk for MonitoredDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         self.disk.lock(path)
+    }
+
+    fn space(&self, dir: &Path) -> io::Result<DiskSpace> {
+        let _operation = self.begin(dir);
+        self.disk.space(dir)
     }
 }
 

@@ -18,6 +18,31 @@ pub use real::RealDisk;
 /// Bytes that [`rewrite_in_place`] copies at a time.
 const CHUNK_BYTES: u64 = 1 << 20;
 
+/// The reserve of a volume of 512 MiB or more.
+const RESERVE_BYTES_MAX: u64 = 64 << 20;
+
+/// The size and the free space of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    pub total_bytes: u64,
+    /// What an unprivileged process may use.
+    pub free_bytes: u64,
+}
+
+impl DiskSpace {
+    /// The free space that no budget counts on. It absorbs writes in flight, errors of estimates,
+    /// and the deletions on a full node.
+    pub fn reserve_bytes(self) -> u64 {
+        (self.total_bytes / 8).min(RESERVE_BYTES_MAX)
+    }
+
+    /// The last part of the reserve, which is for votes, metadata and a restart. No snapshot and no
+    /// follower's log is written into it.
+    pub fn floor_bytes(self) -> u64 {
+        self.reserve_bytes() / 8
+    }
+}
+
 /// Access and creation mode for [`Disk::open`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
@@ -66,6 +91,9 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Takes an exclusive lock on the file `path`, creating it if needed, until
     /// the result is dropped or the process ends. `WouldBlock` if it is taken.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
+
+    /// Measures the volume that holds `dir`. `Unsupported` if it has no known size.
+    fn space(&self, dir: &Path) -> io::Result<DiskSpace>;
 }
 
 /// An open file. All offsets and lengths are bytes.
@@ -141,6 +169,20 @@ pub(crate) fn replace_with_mode(
     file.sync_data()?;
     disk.rename(temporary, path)?;
     disk.sync_dir(parent(path))
+}
+
+/// Checks that `bytes` can be written to `dir` without touching [`DiskSpace::floor_bytes`].
+///
+/// # Errors
+/// `StorageFull` if they cannot. A volume of unknown size passes.
+pub fn check_space(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<()> {
+    match disk.space(dir) {
+        Ok(space) if bytes > space.free_bytes.saturating_sub(space.floor_bytes()) => {
+            let message = format!("{bytes} more bytes would leave too little disk space");
+            Err(io::Error::new(io::ErrorKind::StorageFull, message))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Whether a test write of a few megabytes to `dir` fails for lack of space or quota.

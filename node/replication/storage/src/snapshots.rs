@@ -41,7 +41,7 @@ use quoris_types::{CRC64, LogIndex, Term};
 pub use self::partial::PartialSnapshot;
 pub use self::preamble::Preamble;
 pub use self::writer::SnapshotWriter;
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode, check_space};
 
 /// Size of one read.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -178,6 +178,23 @@ impl Snapshots {
         Ok(())
     }
 
+    /// The sizes of the snapshots in bytes, oldest first.
+    ///
+    /// # Errors
+    /// Returns the I/O error.
+    pub fn sizes(&self) -> io::Result<Vec<u64>> {
+        let size = |name: &String| self.disk.open(&self.dir.join(name), OpenMode::Read)?.len();
+        self.names(&["rdb"])?.iter().map(size).collect()
+    }
+
+    /// Checks that the volume has space for `bytes` of a snapshot; see [`check_space`].
+    ///
+    /// # Errors
+    /// `StorageFull`.
+    pub fn check_space(&self, bytes: u64) -> io::Result<()> {
+        check_space(&*self.disk, &self.dir, bytes)
+    }
+
     /// Copies `snapshot` into this directory, unless one for the same position is already there.
     ///
     /// # Errors
@@ -291,6 +308,7 @@ impl SnapshotFile {
     /// # Errors
     /// Returns the I/O error.
     pub fn copy_to(&self, disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
+        check_space(disk, crate::disk::parent(path), self.len)?;
         let file = disk.open(path, OpenMode::Truncate)?;
         for offset in (0..self.file_bytes()).step_by(CHUNK_BYTES) {
             let chunk = self.read_chunk(offset, CHUNK_BYTES)?;

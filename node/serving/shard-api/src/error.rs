@@ -29,6 +29,12 @@ pub const SCRIPT_INCOMPLETE: CommandError = CommandError::fixed(
     "OOM command not allowed when used memory > 'maxmemory'. The script reached the Lua or process memory limit and was stopped. Its earlier writes remain",
 );
 
+/// A write would add more data than a snapshot has space for. Clients know the code from `maxmemory`,
+/// which likewise allows reads and deletions.
+pub const NO_DISK_SPACE: CommandError = CommandError::fixed(
+    "OOM command not allowed when the disk has no space for a snapshot of more data. Delete keys or free disk space",
+);
+
 /// A read could have seen the writes of a script before their commit.
 pub const UNCOMMITTED: CommandError =
     CommandError::fixed("TRYAGAIN The writes of a script are not committed yet");

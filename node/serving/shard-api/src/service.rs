@@ -517,6 +517,9 @@ pub trait Memory {
     /// Whether `denyoom` writes must be rejected or wait.
     fn is_out_of_memory(&self) -> bool;
 
+    /// Whether a write that has just been rejected lacks disk space rather than memory.
+    fn is_limited_by_disk(&self) -> bool;
+
     /// Whether an eviction is in flight or deleted values are being freed, so that a write that does
     /// not fit should wait.
     fn is_freeing_memory(&self) -> bool;

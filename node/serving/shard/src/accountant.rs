@@ -157,14 +157,29 @@ impl Accountant {
         }
     }
 
-    /// The maximum bytes that writes may add to the data. The rest is for temporary copies.
+    /// The maximum bytes that writes may add to the data. The rest of the headroom is for temporary
+    /// copies.
     pub(crate) fn write_bytes_max(&self) -> u64 {
-        self.headroom() / 2
+        (self.headroom() / 2).min(self.disk_bytes())
+    }
+
+    /// The bytes by which the data may grow before a snapshot no longer fits on disk.
+    #[inline]
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.cluster.groups.shard_group().map_or(u64::MAX, |group| group.disk_writable_bytes())
+    }
+
+    /// Whether `bytes` of writes must wait until compaction has made room for them on disk.
+    #[inline]
+    pub(crate) fn must_wait_for_disk(&self, bytes: u64) -> bool {
+        self.cluster.groups.shard_group().is_some_and(|it| it.must_wait_for_compaction(bytes))
     }
 
     /// The maximum size in bytes of the writes that the scripts of one entry may record.
     pub(crate) fn script_write_bytes_max(&self) -> usize {
-        self.request_bytes_max().clamp(self.script_memory_limit(), MEMORY_LIMIT_MAX)
+        let bytes = self.request_bytes_max().clamp(self.script_memory_limit(), MEMORY_LIMIT_MAX);
+        // A script cannot wait for compaction, so its entry must fit beside a full log.
+        bytes.min((self.disk_bytes() / 4).max(BUFFER_BYTES_MIN) as usize)
     }
 
     /// The maximum bytes of replies that one client may have buffered.
@@ -265,6 +280,7 @@ impl Accountant {
     /// node.
     pub(crate) fn out_of_memory_reason(&self) -> &'static str {
         match (self.headroom(), self.is_limited_by_voter.get()) {
+            _ if self.disk_bytes() == 0 => "has no disk space for more data in its shard",
             (0, true) => {
                 "has reached the memory limit of the voter in its shard with the least memory"
             }

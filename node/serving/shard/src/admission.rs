@@ -7,7 +7,7 @@
 //!   plus half of it, or plus 32 MiB if that is more. A script or transaction that has begun may
 //!   exceed it.
 //! * The [headroom](crate::accountant) of the process. A write or a reply may use half of it, which
-//!   leaves room for temporary copies.
+//!   leaves room for temporary copies. The disk budget can lower that for writes.
 //!
 //! The leader enforces both. Followers learn only the resulting *budget* (the bytes that an entry
 //! may allocate) from the entry; see [`quoris_engine::growth`].
@@ -64,6 +64,11 @@ impl MemoryAdmission {
             let should_wait = !is_overdue && fits_after_eviction && self.eviction.evict_if_needed();
             return if should_wait { Admission::Wait } else { Admission::Reject };
         }
+        if estimate.min > 0
+            && self.accountant.must_wait_for_disk(in_flight_bytes_max.saturating_add(estimate.min))
+        {
+            return Admission::Wait;
+        }
         // In-flight estimates are upper bounds. They delay a write until the real usage is known.
         let may_be_full = limit.is_some_and(|limit| {
             limit.policy.is_none() && self.eviction.used_bytes() + in_flight_bytes_max > limit.bytes
@@ -94,6 +99,7 @@ impl MemoryAdmission {
         let overshoot = self.host.get().memory_limit().map_or(u64::MAX, overshoot_bytes_max);
         (overshoot / IN_FLIGHT_OVERSHOOT_DIVISOR)
             .min(self.accountant.headroom() / IN_FLIGHT_HEADROOM_DIVISOR)
+            .min(self.accountant.disk_bytes() / IN_FLIGHT_HEADROOM_DIVISOR)
     }
 
     /// Bytes that writes may add to the applied state.
@@ -102,6 +108,12 @@ impl MemoryAdmission {
             (limit.bytes + overshoot_bytes_max(limit)).saturating_sub(self.eviction.used_bytes())
         });
         below_hard_limit.min(self.accountant.write_bytes_max())
+    }
+
+    /// Whether the disk, rather than memory, is why a write has been rejected.
+    pub(crate) fn is_limited_by_disk(&self) -> bool {
+        let bytes = self.accountant.disk_bytes();
+        bytes == 0 || bytes == self.writable_bytes() && !self.eviction.is_out_of_memory()
     }
 
     /// Notes that a running script has written about `bytes`, and returns whether it may write

@@ -226,9 +226,11 @@ impl Eviction {
     }
 
     /// Records whether memory is full. `at_maxmemory` means that the data exceeds the limit and no
-    /// key can be evicted. Memory is also full if the process cannot allocate any more.
+    /// key can be evicted. Memory is also full if the process cannot allocate any more, or a
+    /// snapshot of more data would not fit on disk.
     fn set_full(&self, at_maxmemory: bool) {
-        self.is_full.set(Some(at_maxmemory || self.accountant.headroom() == 0));
+        let is_exhausted = self.accountant.headroom() == 0 || self.accountant.disk_bytes() == 0;
+        self.is_full.set(Some(at_maxmemory || is_exhausted));
     }
 
     /// Puts a changed `maxmemory` or eviction policy into effect for the next write or script.

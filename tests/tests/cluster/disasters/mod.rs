@@ -5,6 +5,7 @@
 
 mod full_disk;
 mod poison;
+mod small_disk;
 
 use std::fs;
 use std::net::Ipv4Addr;

@@ -73,7 +73,7 @@ const DIRECTIVES: &[Directive] = &[
         "aof-segment-size",
         (16 * KIB, 4 * GIB),
         64 * MIB,
-        "Size at which a new log segment is started.",
+        "Size at which a new log segment is started. A small disk lowers it.",
     )
     .immutable(),
     memory(
@@ -81,17 +81,17 @@ const DIRECTIVES: &[Directive] = &[
         (MIB, i64::MAX),
         256 * MIB,
         "Log growth that triggers a snapshot. The threshold is raised to twice the size of \
-         the last snapshot if that is larger.",
+         the last snapshot if that is larger. A small disk lowers it.",
     ),
     memory(
         "repl-backlog-size",
         (0, i64::MAX),
         256 * MIB,
         "Amount of log retained after a snapshot so that lagging replicas can catch up, or \
-         the size of the snapshot if that is larger. 0 retains nothing. Also sets the partial \
-         resync backlog for Redis replicas, capped at 16 MiB. With `persistence none`, at most \
-         16 MiB are retained for a disconnected replica, and at least 256 MiB for one that is \
-         catching up.",
+         the size of the snapshot if that is larger. 0 retains nothing, and a small disk lowers \
+         it. Also sets the partial resync backlog for Redis replicas, capped at 16 MiB. With \
+         `persistence none`, at most 16 MiB are retained for a disconnected replica, and at \
+         least 256 MiB for one that is catching up.",
     ),
     integer(
         "repl-backlog-ttl",
@@ -134,7 +134,7 @@ const DIRECTIVES: &[Directive] = &[
         (MIB, i64::MAX),
         4 * GIB,
         "Maximum amount of log retained while waiting to be archived. If the archive stays \
-         full or unavailable beyond this limit, it will have a gap.",
+         full or unavailable beyond this limit or the disk budget, it will have a gap.",
     )
     .immutable(),
     flag(

@@ -35,6 +35,8 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (member, report) in reports {
         findings.extend(check_last_snapshot(member, report));
+        findings.extend(check_disk_budget(member, report));
+        findings.extend(check_archive_gaps(member, report));
         findings.extend(check_memory(member, report));
         findings.extend(check_lag(member, status));
         findings.extend(check_drain(member, report));
@@ -54,6 +56,26 @@ fn check_last_snapshot(member: &Member, report: &NodeReport) -> Option<Finding> 
             "Its log keeps growing until a snapshot succeeds; the node retries automatically. \
              The usual causes are a full disk and too little free memory. See the node's log for \
              the error. A failed SAVE or BGSAVE must be repeated.",
+        )
+    })
+}
+
+fn check_disk_budget(member: &Member, report: &NodeReport) -> Option<Finding> {
+    (info_number::<u64>(&report.server_info, "quoris_disk_writable_bytes")? == 0).then(|| {
+        Finding::degraded(
+            format!("{} has no disk space for more data", member.address),
+            "A snapshot of more data would not fit. The shard rejects writes that add data, or \
+             this node falls behind. Delete keys, free space or enlarge the disk.",
+        )
+    })
+}
+
+fn check_archive_gaps(member: &Member, report: &NodeReport) -> Option<Finding> {
+    (info_number::<u64>(&report.server_info, "quoris_archive_gaps")? > 0).then(|| {
+        Finding::advice(
+            format!("{} has dropped unarchived log since it started", member.address),
+            "Point-in-time recovery cannot pass a gap in the archive. Repair the archive, then \
+             take a new backup.",
         )
     })
 }
@@ -228,7 +250,15 @@ mod tests {
 
     #[test]
     fn disk_memory_and_drain_problems_are_reported() {
-        let cases: [(&[(&str, &str)], &str); 5] = [
+        let cases: [(&[(&str, &str)], &str); 7] = [
+            (
+                &[("quoris_disk_writable_bytes", "0")],
+                "degraded: 127.0.0.1:7001 has no disk space for more data",
+            ),
+            (
+                &[("quoris_archive_gaps", "1")],
+                "advice: 127.0.0.1:7001 has dropped unarchived log since it started",
+            ),
             (
                 &[("rdb_last_bgsave_status", "err")],
                 "degraded: 127.0.0.1:7001 could not write its last snapshot",

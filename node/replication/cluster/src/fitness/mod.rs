@@ -50,6 +50,8 @@ pub enum Unfit {
     DiskHung,
     #[error("has a full disk")]
     DiskFull,
+    #[error("has no disk space for more data")]
+    NoDiskSpace,
     #[error("is loading its data, or needs a leader to commit its log")]
     Loading,
     #[error("is loading a snapshot from the leader")]
@@ -149,6 +151,7 @@ impl Fitness {
             (self.membership.is_in_safe_mode(), Unfit::SafeMode),
             (group.is_recovering(), Unfit::LostState),
             (group.is_stopping(), Unfit::Stopping),
+            (group.lacks_disk_space_to_lead(), Unfit::NoDiskSpace),
         ])
     }
 
@@ -215,8 +218,13 @@ pub(crate) async fn avoid_leadership(fitness: Rc<Fitness>, group: GroupHandle) {
     loop {
         next_tick(CHECK_INTERVAL).await;
         let now = Instant::now();
-        let Err(reason @ (Unfit::DiskHung | Unfit::DiskFull | Unfit::Removed | Unfit::Drained)) =
-            fitness.as_leader(&group)
+        let Err(
+            reason @ (Unfit::DiskHung
+            | Unfit::DiskFull
+            | Unfit::NoDiskSpace
+            | Unfit::Removed
+            | Unfit::Drained),
+        ) = fitness.as_leader(&group)
         else {
             // The consensus layer enforces the other reasons, without an exception.
             group.set_campaign_disabled(false);
@@ -237,6 +245,10 @@ pub(crate) async fn avoid_leadership(fitness: Rc<Fitness>, group: GroupHandle) {
         let result = match reason {
             _ if !group.is_leader() || !group.has_other_voters() => continue,
             Unfit::Drained => group.transfer_to_best_voter(|it| fitness.drain.may_lead(it)).await,
+            Unfit::NoDiskSpace => {
+                let may_lead = |it| group.has_disk_space(it) && fitness.drain.may_lead(it);
+                group.transfer_to_best_voter(may_lead).await
+            }
             Unfit::DiskHung => fitness.drain.transfer_leadership(&group).await,
             Unfit::DiskFull
                 if now - fit_at >= FULL_DISK_TRANSFER_DELAY && group.can_restart_safely() =>

@@ -6,6 +6,10 @@
 //! pending when the next is due, replication to such followers is aborted and they receive a
 //! snapshot.
 //!
+//! While the log exceeds its [disk budget](crate::log::budget), the compactor gives up one thing
+//! after another: the log that is retained for followers, the followers that block a purge, and the
+//! unarchived entries. When the log starts at the newest snapshot, it takes another.
+//!
 //! A log in memory is kept short instead; see [`MemoryRetention`].
 
 use std::time::Duration;
@@ -14,9 +18,11 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
 use quoris_types::LogIndex;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
-use crate::archiver::{ArchiveHandle, Archiver};
+use crate::archiver::{ArchiveHandle, ArchiveStatus, Archiver};
 use crate::group::GroupEnv;
+use crate::log::budget::{DiskBudget, Pressure};
 use crate::log::size::{CompactionLimits, CompactionTask};
 use crate::log::{LogStore, MemoryLog, SegmentStore};
 use crate::machine::adapter::Raft;
@@ -29,6 +35,13 @@ type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// How long to wait for a purge after slow followers have been cut off.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often the compactor looks for the next step while the log exceeds its budget.
+const EXCEEDED_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long such a log waits for a follower that blocks a purge.
+const FOLLOWER_GRACE: Duration = Duration::from_secs(1);
+/// How long it waits for an archive that neither advances nor fails.
+const ARCHIVE_GRACE: Duration = Duration::from_secs(10);
 
 /// A log in memory is purged whenever it has grown by this much.
 const MEMORY_PURGE_STEP_BYTES: u64 = 1 << 20;
@@ -102,18 +115,31 @@ pub(super) struct ArchiveHold {
     pub(super) store: SegmentStore,
     pub(super) handle: ArchiveHandle,
     /// Size of unarchived log beyond which it is purged anyway.
-    pub(super) backlog_bytes_max: u64,
+    backlog_bytes_max: u64,
+    /// The end of the archive when it was asked to hurry, and the time of that request.
+    hurried_at: Option<(Option<LogIndex>, Instant)>,
 }
 
 impl ArchiveHold {
-    /// Limits a purge through `upto` to the archived entries, unless the backlog exceeds its limit.
-    fn purge_limit(&self, upto: LogIndex) -> Option<LogIndex> {
-        let archived = self.handle.status().last;
+    /// Limits a purge through `upto` to the archived entries, unless the backlog exceeds its limit,
+    /// or the log its budget while the archive is stuck.
+    fn purge_limit(&mut self, upto: LogIndex, pressure: Pressure) -> Option<LogIndex> {
+        let ArchiveStatus { last: archived, is_failing, .. } = self.handle.status();
         if archived >= Some(upto) {
             return Some(upto);
         }
-        if self.store.bytes_after(archived) > self.backlog_bytes_max {
+        self.hurried_at = self.hurried_at.filter(|(end, _)| *end == archived);
+        if pressure.is_high && self.hurried_at.is_none() {
+            self.handle.request_flush(Some(upto));
+            self.hurried_at = Some((archived, Instant::now()));
+        }
+        let is_stuck =
+            is_failing || self.hurried_at.is_some_and(|(_, at)| at.elapsed() >= ARCHIVE_GRACE);
+        if pressure.is_exceeded && is_stuck && self.store.purged() >= archived
+            || self.store.bytes_after(archived) > self.backlog_bytes_max
+        {
             tracing::warn!("archive backlog exceeds its limit; purging unarchived entries");
+            self.handle.record_gap();
             return Some(upto);
         }
         archived
@@ -140,6 +166,7 @@ pub(super) fn start_archiver(
         store: store.clone(),
         handle: handle.clone(),
         backlog_bytes_max: archive.backlog_bytes_max,
+        hurried_at: None,
     };
     let archiver = Archiver {
         me: options.raft_id,
@@ -160,17 +187,20 @@ pub(super) struct Compactor {
     pub(super) archive_hold: Option<ArchiveHold>,
     pub(super) memory: Option<MemoryRetention>,
     pub(super) cutoff: ReplicationCutoff,
+    pub(super) budget: DiskBudget,
 }
 
 impl Compactor {
     /// Runs until the state machine is dropped.
-    pub(super) async fn run(self, mut tasks: mpsc::Receiver<CompactionTask>) {
+    pub(super) async fn run(mut self, mut tasks: mpsc::Receiver<CompactionTask>) {
         // `purge_target` is the index through which the log should be purged but has not been
         // requested yet. `last_requested` is the index of the last purge passed to openraft.
         let (mut purge_target, mut last_requested) = (None, None);
         let mut archived = self.archive_hold.as_ref().map(|hold| hold.handle.watch());
+        let (mut pressure, mut requested_at) = (Pressure::default(), Instant::now());
         loop {
             let next_task = tokio::select! {
+                biased;
                 received = tasks.recv() => match received {
                     Some(task) => Some(task),
                     None => return,
@@ -178,6 +208,9 @@ impl Compactor {
                 () = changed_if_some(&mut archived), if purge_target.is_some() => None,
                 () = async { tokio::time::sleep(MEMORY_RETRY_INTERVAL).await },
                     if purge_target.is_some() && self.memory.is_some() => None,
+                () = self.budget.measurement_due() => None,
+                () = async { tokio::time::sleep(EXCEEDED_POLL_INTERVAL).await },
+                    if pressure.is_compacting => None,
             };
             match next_task {
                 Some(CompactionTask::Snapshot) => {
@@ -204,9 +237,23 @@ impl Compactor {
                 }
                 None => {}
             }
+            pressure = self.budget.measure();
+            if pressure.is_exceeded || pressure.needs_snapshot {
+                let [purged, snapshot, applied] = self.positions();
+                if pressure.is_exceeded && purged < last_requested {
+                    if requested_at.elapsed() >= FOLLOWER_GRACE {
+                        self.cut_off_slow_followers(last_requested).await;
+                    }
+                } else if pressure.is_exceeded && purged < snapshot {
+                    // A pending purge, which retains more, may suffice.
+                    purge_target = purge_target.or(snapshot);
+                } else if snapshot < applied && self.raft.trigger().snapshot().await.is_err() {
+                    return;
+                }
+            }
             let Some(upto) = purge_target else { continue };
-            let allowed = match (&self.archive_hold, &self.memory) {
-                (Some(hold), _) => hold.purge_limit(upto),
+            let allowed = match (&mut self.archive_hold, &self.memory) {
+                (Some(hold), _) => hold.purge_limit(upto, pressure),
                 (_, Some(memory)) => {
                     memory.follower_limit(upto, &self.raft.metrics().borrow_watched())
                 }
@@ -220,9 +267,17 @@ impl Compactor {
                 if self.raft.trigger().purge_log(upto.0).await.is_err() {
                     return;
                 }
-                last_requested = Some(upto);
+                (last_requested, requested_at) = (Some(upto), Instant::now());
             }
         }
+    }
+
+    /// The last indexes that are purged, in a snapshot and applied.
+    fn positions(&self) -> [Option<LogIndex>; 3] {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        [metrics.purged, metrics.snapshot, metrics.last_applied]
+            .map(|last| last.map(|last| LogIndex(last.index)))
     }
 
     /// If the previously requested purge is still pending, aborts replication to the followers that

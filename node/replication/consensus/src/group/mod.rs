@@ -43,6 +43,7 @@ use crate::leadership::election_gate::ElectionGate;
 use crate::leadership::leader_contact::LeaderContact;
 use crate::leadership::lease::Lease;
 use crate::log::LogStore;
+use crate::log::budget::DiskBudget;
 use crate::machine::adapter::Raft;
 use crate::machine::catch_up::CatchUp;
 use crate::network::chunking::IncomingEntry;
@@ -85,6 +86,7 @@ struct Inner {
     disk_health: DiskHealth,
     snapshot_tracker: SnapshotTracker,
     compaction_limits: watch::Sender<crate::CompactionLimits>,
+    budget: DiskBudget,
     archive: Option<ArchiveHandle>,
     registration: Mutex<Option<Registration>>,
     snapshot_receiver: SnapshotReceiver,
@@ -415,6 +417,35 @@ impl GroupHandle {
     /// snapshot on.
     pub fn set_compaction_limits(&self, limits: crate::CompactionLimits) {
         self.0.compaction_limits.send_replace(limits.for_store(&self.0.store));
+    }
+
+    /// The bytes by which the data may grow on this node's disk. `None` if there is no known limit.
+    pub fn own_disk_writable_bytes(&self) -> Option<u64> {
+        self.0.budget.report().map(|report| report.writable_bytes)
+    }
+
+    /// The bytes by which a leader may let the data grow, given the disks of the voters.
+    #[inline]
+    pub fn disk_writable_bytes(&self) -> u64 {
+        self.0.budget.shard_writable_bytes()
+    }
+
+    /// Whether a leader must delay `bytes` of writes until the log has been compacted. Nothing
+    /// signals the end of the delay.
+    #[inline]
+    pub fn must_wait_for_compaction(&self, bytes: u64) -> bool {
+        self.0.budget.must_wait(bytes)
+    }
+
+    /// Whether this node leads and refuses growth for lack of disk space, which another leader would
+    /// not.
+    pub fn lacks_disk_space_to_lead(&self) -> bool {
+        self.is_leader() && self.0.budget.is_replaceable()
+    }
+
+    /// Whether `follower` has told this leader that it has disk space for more data.
+    pub fn has_disk_space(&self, follower: RaftId) -> bool {
+        self.0.budget.has_space(follower)
     }
 
     /// Archives all applied entries without waiting for a full segment. Returns when that is done

@@ -30,6 +30,7 @@ use crate::leadership::election_gate::ElectionGate;
 use crate::leadership::leader_contact::LeaderContact;
 use crate::leadership::lease::Lease;
 use crate::leadership::watchdog::StallHeartbeats;
+use crate::log::budget::{BudgetParts, DiskBudget};
 use crate::log::cache_retention::LogCacheRetention;
 use crate::log::size::LogSizeTracker;
 use crate::log::{
@@ -49,7 +50,7 @@ use crate::snapshot::stream::{SnapshotRequest, SnapshotSource};
 use crate::types::error::GroupError;
 use crate::types::outcome::{CommittedTags, OutcomeCallback};
 use crate::types::raft_state::RaftState;
-use crate::types::{TypeConfig, supersedes};
+use crate::types::{TypeConfig, supersedes, to_position};
 
 /// The storage components of a group, which are opened first.
 struct StorageParts {
@@ -128,7 +129,13 @@ impl GroupHandle {
                 seed: env.scope.next_seed(),
             },
         );
+        let budget = disk_budget(&options, env, &store, &snapshot_store, &adapter);
+        adapter.set_budget(budget.clone());
         adapter.recover(store.purged(), |index| store.bytes_after(index)).await?;
+        if let Some(last) = adapter.applied() {
+            budget.free_reserve(to_position(last)).map_err(storage_error("free disk space"))?;
+        }
+        budget.measure();
         let restored = adapter.applied().map(|last| LogIndex(last.index));
         assert!(store.purged() <= restored, "the log reaches back to the restored state");
         let memory = memory.map(|(log, snapshots, requests)| {
@@ -153,6 +160,7 @@ impl GroupHandle {
             clock: env.clock.clone(),
             follower_clocks: follower_clocks.clone(),
             followers: followers.clone(),
+            budget: budget.clone(),
         };
         let resume_state = ResumeState::default();
         let views = LeaderViewSource::new(store.clone(), resume_state.clone());
@@ -191,7 +199,8 @@ impl GroupHandle {
                 resumed_at: Mutex::default(),
             })
         });
-        let snapshot_receiver = SnapshotReceiver::new(snapshot_store, env.limits.message_bytes);
+        let snapshot_receiver =
+            SnapshotReceiver::new(snapshot_store, budget.clone(), env.limits.message_bytes);
         let (incoming_sender, incoming_entry) = watch::channel(None);
         let registration = env.registry.register(options.group.clone(), |unregistered| Member {
             cluster_id: options.cluster_id.clone(),
@@ -209,6 +218,7 @@ impl GroupHandle {
             applied: cache_retention,
             fault: fault.clone(),
             disk_health: env.disk_health.clone(),
+            budget: budget.clone(),
             resumer: resumer.clone(),
             unregistered,
         });
@@ -233,8 +243,13 @@ impl GroupHandle {
 
         let archive_hold = start_archiver(&options, (&raft, &store), env);
         let archive = archive_hold.as_ref().map(|hold| hold.handle.clone());
-        let compactor =
-            Compactor { raft: raft.clone(), archive_hold, memory: memory.clone(), cutoff };
+        let compactor = Compactor {
+            raft: raft.clone(),
+            archive_hold,
+            memory: memory.clone(),
+            cutoff,
+            budget: budget.clone(),
+        };
         tokio::spawn(env.scope.run(compactor.run(tasks)));
         let (state_sender, raft_state) = watch::channel(RaftState::from_raft(&raft, &lease, None));
         let publish_task = status::publish_state(
@@ -329,6 +344,7 @@ impl GroupHandle {
             disk_health: env.disk_health.clone(),
             snapshot_tracker,
             compaction_limits,
+            budget,
             archive,
             registration: Mutex::new(Some(registration)),
             snapshot_receiver,
@@ -385,6 +401,34 @@ async fn open_storage(options: &GroupOptions, env: &GroupEnv) -> Result<StorageP
         }
     };
     Ok(StorageParts { lease, fault, vote_store, store, snapshot_store, cache_retention, memory })
+}
+
+/// Only a log in segment files has a budget.
+fn disk_budget(
+    options: &GroupOptions,
+    env: &GroupEnv,
+    store: &LogStore,
+    snapshots: &SnapshotStore,
+    adapter: &MachineAdapter,
+) -> DiskBudget {
+    let (
+        LogKind::Segments { log_dir, options: log_options, .. },
+        LogStore::Segments(store),
+        Some(snapshots),
+    ) = (&options.log, store, snapshots.files())
+    else {
+        return DiskBudget::default();
+    };
+    DiskBudget::new(BudgetParts {
+        disk: env.disk.clone(),
+        log_dir: log_dir.clone(),
+        store: store.clone(),
+        log_options: *log_options,
+        snapshots: snapshots.clone(),
+        snapshot_tracker: adapter.snapshot_tracker(),
+        offload: env.offload,
+        report_validity: options.timing.election_max * 2,
+    })
 }
 
 /// Capacity of the compactor's task queue.

@@ -2,6 +2,7 @@
 //! the metadata store. With `persistence none`, a shard's log is in memory. All votes are in the
 //! metadata store.
 
+pub(crate) mod budget;
 pub(crate) mod cache_retention;
 mod membership;
 mod memory;

@@ -45,6 +45,8 @@ struct Inner {
     cache_retention: LogCacheRetention,
     fault: GroupFault,
     offload: Offload,
+    /// Has a clone for each deletion in progress.
+    releases: Arc<()>,
 }
 
 impl SegmentStore {
@@ -68,6 +70,7 @@ impl SegmentStore {
             cache_retention,
             fault,
             offload,
+            releases: Arc::default(),
         }))
     }
 
@@ -87,6 +90,22 @@ impl SegmentStore {
     /// Approximate size of the log after `index`.
     pub(crate) fn bytes_after(&self, index: Option<LogIndex>) -> u64 {
         self.log().bytes_after(index)
+    }
+
+    /// Changes the size of new segments, and the total size of the spare files.
+    pub(crate) fn set_limits(&self, segment_bytes: u64, spare_bytes: u64) {
+        let obsolete = self.log().set_limits(segment_bytes, spare_bytes);
+        self.0.remove_in_background(obsolete);
+    }
+
+    /// Makes [`SegmentStore::is_releasing`] true until the result is dropped.
+    pub(crate) fn begin_release(&self) -> Arc<()> {
+        Arc::clone(&self.0.releases)
+    }
+
+    /// Whether files have been given up whose space may not be free yet.
+    pub(crate) fn is_releasing(&self) -> bool {
+        Arc::strong_count(&self.0.releases) > 1
     }
 
     /// Replaces the syncer, starting with the next append.
@@ -267,7 +286,8 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
             None => Ok(()),
             Some(purge) if purge.must_precede_append() => self.0.end_purge(purge.run()),
             Some(purge) => {
-                tokio::spawn(purge_in_background(Arc::downgrade(&self.0), purge, self.0.offload));
+                let (store, release) = (Arc::downgrade(&self.0), self.begin_release());
+                tokio::spawn(purge_in_background(store, purge, self.0.offload, release));
                 Ok(())
             }
         }
@@ -280,16 +300,24 @@ impl Inner {
         let mut log = self.log.lock().expect("the mutex is not poisoned");
         let result = log.end_purge(purged);
         result.map_err(|error| self.fault.raise("purge the log", error))?;
-        let obsolete = log.take_obsolete();
-        if !obsolete.is_empty() {
-            tokio::spawn(remove_segments(obsolete, self.offload));
-        }
+        self.remove_in_background(log.take_obsolete());
         Ok(())
+    }
+
+    fn remove_in_background(&self, obsolete: ObsoleteFiles) {
+        if !obsolete.is_empty() {
+            tokio::spawn(remove_segments(obsolete, self.offload, Arc::clone(&self.releases)));
+        }
     }
 }
 
 /// Makes a purge durable off the node thread.
-async fn purge_in_background(store: Weak<Inner>, purge: Purge, offload: Offload) {
+async fn purge_in_background(
+    store: Weak<Inner>,
+    purge: Purge,
+    offload: Offload,
+    _release: Arc<()>,
+) {
     // If the node is stopping, the next start completes the purge.
     let Ok(purged) = offload.run(move || purge.run()).await else { return };
     if let Some(store) = store.upgrade() {
@@ -299,7 +327,7 @@ async fn purge_in_background(store: Weak<Inner>, purge: Purge, offload: Offload)
 }
 
 /// Deletes purged segments off the node thread.
-async fn remove_segments(obsolete: ObsoleteFiles, offload: Offload) {
+async fn remove_segments(obsolete: ObsoleteFiles, offload: Offload, _release: Arc<()>) {
     if let Err(error) = offload.run(move || obsolete.remove()).await.flatten() {
         tracing::warn!(%error, "failed to remove purged segments; the next start will remove them");
     }

@@ -5,6 +5,8 @@
 //! is retained. A briefly disconnected follower then needs no snapshot transfer, and one that does
 //! need it still finds the following entries once it has installed the snapshot.
 //!
+//! The [disk budget](super::budget) caps both sizes.
+//!
 //! The replicas of a shard stagger their snapshots: each takes its first one early by a different
 //! fraction of the threshold. They all apply the same log, so the offsets persist.
 
@@ -13,6 +15,7 @@ use std::collections::VecDeque;
 use quoris_types::{LogIndex, RaftId};
 use tokio::sync::{mpsc, watch};
 
+use super::budget::DiskBudget;
 use crate::types::Membership;
 
 /// A snapshot is due once the log has grown by this multiple of the last snapshot's size.
@@ -44,6 +47,9 @@ pub(crate) struct LogSizeTracker {
     /// Value of `applied_bytes` when the last snapshot was requested.
     bytes_at_last_snapshot: u64,
     limits: watch::Receiver<CompactionLimits>,
+    budget: DiskBudget,
+    /// Value of `applied_bytes` that the budget knows of.
+    reported_bytes: u64,
     /// Size of the newest snapshot in bytes.
     snapshot_bytes: u64,
     /// Bytes by which the first snapshot is taken early. Zero afterwards.
@@ -54,7 +60,7 @@ pub(crate) struct LogSizeTracker {
     tasks: mpsc::Sender<CompactionTask>,
 }
 
-/// Thresholds for snapshots and log retention.
+/// Thresholds for snapshots and log retention. A lack of disk space lowers them.
 #[derive(Clone, Copy, Debug)]
 pub struct CompactionLimits {
     /// Bytes of log after which a snapshot is due. Raised to twice the size of the last snapshot.
@@ -76,6 +82,8 @@ impl LogSizeTracker {
             applied_bytes: 0,
             bytes_at_last_snapshot: 0,
             limits,
+            budget: DiskBudget::default(),
+            reported_bytes: 0,
             snapshot_bytes: 0,
             stagger_bytes: 0,
             checkpoints,
@@ -83,14 +91,31 @@ impl LogSizeTracker {
         }
     }
 
+    pub(crate) fn set_budget(&mut self, budget: DiskBudget) {
+        self.budget = budget;
+    }
+
+    pub(crate) fn budget(&self) -> DiskBudget {
+        self.budget.clone()
+    }
+
+    /// Tells the budget of the entries through `index`; see [`DiskBudget::on_applied`].
+    pub(crate) fn report_applied(&mut self, index: LogIndex, data_bytes: impl FnOnce() -> u64) {
+        let reported_bytes = std::mem::replace(&mut self.reported_bytes, self.applied_bytes);
+        self.budget.on_applied(index, self.applied_bytes - reported_bytes, data_bytes);
+    }
+
     fn snapshot_threshold(&self) -> u64 {
-        self.limits.borrow().snapshot_after.max(SNAPSHOT_RATIO * self.snapshot_bytes)
+        let bytes = self.limits.borrow().snapshot_after.max(SNAPSHOT_RATIO * self.snapshot_bytes);
+        bytes.min(self.budget.snapshot_threshold_max())
     }
 
     /// Counts an applied entry, and requests a snapshot if one is due.
     pub(crate) fn record_applied(&mut self, index: LogIndex, payload_bytes: usize) {
         self.applied_bytes += ENTRY_OVERHEAD_BYTES + payload_bytes as u64;
-        let spacing = self.limits.borrow().snapshot_after / CHECKPOINTS_PER_SNAPSHOT;
+        let snapshot_after = self.limits.borrow().snapshot_after;
+        let spacing =
+            snapshot_after.min(self.budget.snapshot_threshold_max()) / CHECKPOINTS_PER_SNAPSHOT;
         if self.checkpoints.back().is_none_or(|(_, bytes)| self.applied_bytes - bytes >= spacing) {
             self.checkpoints.push_back((index, self.applied_bytes));
         }
@@ -115,6 +140,11 @@ impl LogSizeTracker {
         }
     }
 
+    /// Tells the budget whose disks it must consider.
+    pub(crate) fn set_voters(&self, membership: &Membership) {
+        self.budget.set_other_voters(membership.voter_ids().filter(|id| *id != self.me).collect());
+    }
+
     /// Requests a purge of the whole log up to the snapshot at `index`.
     pub(crate) fn purge_through_snapshot(&mut self, index: LogIndex) {
         self.checkpoints.retain(|(checkpoint, _)| *checkpoint > index);
@@ -130,7 +160,8 @@ impl LogSizeTracker {
         if retained == 0 {
             return self.purge_through_snapshot(index);
         }
-        let purgeable_bytes = self.applied_bytes.saturating_sub(retained.max(snapshot_bytes));
+        let retained = retained.max(snapshot_bytes).min(self.budget.retained_bytes_max());
+        let purgeable_bytes = self.applied_bytes.saturating_sub(retained);
         let is_purgeable = |&(entry, applied): &_| entry <= index && applied <= purgeable_bytes;
         let purgeable_count = self.checkpoints.partition_point(is_purgeable);
         if let Some((upto, _)) = self.checkpoints.drain(..purgeable_count).next_back() {

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::disk::fault::{APPLY_PANICKED, GroupFault};
 use crate::log::MemoryLog;
+use crate::log::budget::DiskBudget;
 use crate::log::cache_retention::LogCacheRetention;
 use crate::log::size::LogSizeTracker;
 use crate::machine::{SnapshotProgress, StateMachine};
@@ -92,6 +93,22 @@ impl State {
         SnapshotMeta { last_log_id: self.applied.get(), last_membership }
     }
 
+    fn budget(&self) -> DiskBudget {
+        self.log_size.borrow().budget()
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.machine.borrow().data_bytes()
+    }
+
+    /// Called when the apply loop ends or yields.
+    fn apply_done(&self) {
+        self.machine.borrow_mut().apply_done();
+        if let Some(last) = self.applied.get() {
+            self.log_size.borrow_mut().report_applied(LogIndex(last.index), || self.data_bytes());
+        }
+    }
+
     /// The snapshot that openraft sees if none are stored.
     fn on_demand_snapshot(&self) -> Option<Snapshot> {
         let SnapshotStore::Streamed { source, .. } = &self.snapshots else { return None };
@@ -142,6 +159,10 @@ impl MachineAdapter {
             apply_resumed: Notify::new(),
         };
         Self { state: SendWrapper::new(Rc::new(state)), tags, cache_retention, fault }
+    }
+
+    pub(crate) fn set_budget(&self, budget: DiskBudget) {
+        self.state.log_size.borrow_mut().set_budget(budget);
     }
 
     /// The last applied entry.
@@ -250,9 +271,12 @@ impl MachineAdapter {
             return Ok(Err(corruption));
         }
         state.log_size.borrow_mut().on_snapshot_restored(data.len());
+        state.log_size.borrow().set_voters(meta.last_membership.membership());
+        state.budget().on_snapshot(state.data_bytes(), state.data_bytes());
         state.applied.set(meta.last_log_id);
         if let Some(applied) = meta.last_log_id {
             self.cache_retention.set_applied(LogIndex(applied.index));
+            state.budget().on_applied(LogIndex(applied.index), 0, || state.data_bytes());
         }
         self.cache_retention.set_membership(meta.last_membership.membership());
         *state.membership.borrow_mut() = meta.last_membership.clone();
@@ -284,6 +308,7 @@ impl MachineAdapter {
             EntryPayload::Membership(membership) => {
                 self.cache_retention.set_membership(&membership);
                 state.log_size.borrow_mut().stagger(&membership);
+                state.log_size.borrow().set_voters(&membership);
                 let stored = StoredMembership::new(Some(entry.log_id), membership);
                 *state.membership.borrow_mut() = stored;
                 state.machine.borrow_mut().skip(position);
@@ -319,7 +344,7 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
                 if !self.state.is_apply_paused.get() {
                     break;
                 }
-                self.state.machine.borrow_mut().apply_done();
+                self.state.apply_done();
                 let resumed = self.state.apply_resumed.notified();
                 resumed.await;
             }
@@ -335,12 +360,12 @@ impl RaftStateMachine<TypeConfig> for MachineAdapter {
                 responder.send(());
             }
             if Instant::now() >= slice_deadline {
-                self.state.machine.borrow_mut().apply_done();
+                self.state.apply_done();
                 tokio::task::yield_now().await;
                 slice_deadline = Instant::now() + APPLY_TIME_SLICE;
             }
         }
-        self.state.machine.borrow_mut().apply_done();
+        self.state.apply_done();
         Ok(())
     }
 
@@ -458,13 +483,19 @@ async fn write_snapshot(state: &State, pauses_apply: bool) -> Result<Snapshot, S
         let meta = SnapshotMeta::default();
         return Ok(Snapshot { meta, snapshot: SnapshotData::Bytes(Bytes::new()) });
     }
+    let budget = state.budget();
+    budget.prepare_snapshot(None).await;
     let (meta, first_step) = begin_snapshot(state, None).await?;
+    let data_bytes = state.data_bytes();
     let last = meta.last_log_id.expect("an entry has been applied");
     assert_eq!(Some(last), state.applied.get(), "a stored snapshot has only committed entries");
     let verifier = state.machine.borrow().verifier();
     let sink = state.snapshots.begin_write(&meta, verifier).map_err(SnapshotBuildError::Failed)?;
     let data = serialize(state, first_step, sink, pauses_apply).await?;
     state.snapshots.persist(&meta, &data).map_err(SnapshotBuildError::Failed)?;
+    // The file must not count as both a snapshot and one in progress.
+    state.snapshot_tracker.on_completed();
+    budget.on_snapshot(data_bytes, state.data_bytes());
     state.log_size.borrow_mut().on_snapshot_saved(LogIndex(last.index), data.len());
     Ok(Snapshot { meta, snapshot: data })
 }

@@ -69,6 +69,11 @@ pub trait StateMachine: 'static {
     /// Called when the apply loop ends or yields. Replies can be flushed here.
     fn apply_done(&mut self) {}
 
+    /// The size of the state in memory, from which that of the next snapshot is estimated.
+    fn data_bytes(&self) -> u64 {
+        0
+    }
+
     /// Polled before a snapshot begins. Ready when the state is that of [`StateMachine::applied`].
     fn poll_snapshot_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let _ = cx;

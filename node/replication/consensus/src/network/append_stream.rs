@@ -28,6 +28,7 @@ use tonic::{Response, Status, Streaming};
 use super::chunking;
 use crate::leadership::clock::{ClockSample, FollowerClocks, NodeClock};
 use crate::leadership::lease::{Grant, Lease};
+use crate::log::budget::DiskBudget;
 use crate::network::followers::Followers;
 use crate::network::round_trip::RoundTrip;
 use crate::types::TypeConfig;
@@ -62,7 +63,7 @@ pub(super) struct AppendStream {
     acks: AckRecorder,
 }
 
-/// Records the lease, the wall clock and the backlog that a follower states in its replies.
+/// Records the lease, the wall clock, the backlog and the disk space that a follower states in its replies.
 #[derive(Clone)]
 pub(crate) struct AckRecorder {
     pub(crate) lease: Lease,
@@ -70,6 +71,7 @@ pub(crate) struct AckRecorder {
     pub(crate) clock: NodeClock,
     pub(crate) follower_clocks: FollowerClocks,
     pub(crate) followers: Followers,
+    pub(crate) budget: DiskBudget,
 }
 
 impl AckRecorder {
@@ -86,6 +88,7 @@ impl AckRecorder {
         let ack_delay = Duration::from_micros(reply.ack_delay_us);
         let round_trip = RoundTrip { sent_at, received_at, ack_delay, has_entries };
         self.followers.record_reply(follower, round_trip, has_apply_backlog);
+        self.budget.on_report(follower, reply.disk);
     }
 
     /// Whether `member` is a learner that has replied too recently to need a heartbeat.

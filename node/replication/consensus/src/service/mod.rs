@@ -15,7 +15,7 @@ use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
-use openraft::{RaftMetrics, ReadPolicy};
+use openraft::{EntryPayload, RaftMetrics, ReadPolicy};
 use quoris_bus::{RaftHandler, wait_until_true};
 use quoris_proto::raft as wire;
 use quoris_proto::raft::raft_server::Raft;
@@ -89,7 +89,8 @@ impl Raft for RaftService {
                 member.leader_contact.record(now);
             }
             if !request.entries.is_empty()
-                && member.integrity.store.is_backlogged(&member.disk_health)
+                && (member.integrity.store.is_backlogged(&member.disk_health)
+                    || member.budget.refuses_entries(batch_bytes(&request)))
             {
                 return Err(Status::resource_exhausted("earlier entries are waiting for the disk"));
             }
@@ -412,6 +413,15 @@ fn encode_vote_reply(reply: &VoteResponse<TypeConfig>) -> wire::VoteReply {
     }
 }
 
+/// The size of the commands in a request.
+fn batch_bytes(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
+    let bytes = request.entries.iter().map(|entry| match &entry.payload {
+        EntryPayload::Normal(batch) => batch.payload.len() as u64,
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    });
+    bytes.sum()
+}
+
 fn decode_append_request(
     request: wire::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
@@ -445,6 +455,7 @@ fn encode_append_reply(
         unix_ms: member.clock.unix_ms(),
         committed_entries,
         ack_delay_us: ack_delay.as_micros() as u64,
+        disk: member.budget.report(),
         has_apply_backlog: !member.election_gate.has_usable_state()
             || member.disk_health.is_hung()
             || member.apply_backlog.exists(|index| member.applied.has_applied(index)),

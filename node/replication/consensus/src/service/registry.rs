@@ -17,6 +17,7 @@ use crate::integrity::Integrity;
 use crate::leadership::clock::NodeClock;
 use crate::leadership::election_gate::ElectionGate;
 use crate::leadership::leader_contact::LeaderContact;
+use crate::log::budget::DiskBudget;
 use crate::log::cache_retention::LogCacheRetention;
 use crate::machine::adapter::Raft;
 use crate::machine::apply_backlog::ApplyBacklog;
@@ -61,6 +62,7 @@ pub(crate) struct Member {
     pub(crate) applied: LogCacheRetention,
     pub(crate) fault: GroupFault,
     pub(crate) disk_health: DiskHealth,
+    pub(crate) budget: DiskBudget,
     /// `Some` if the group's log is in memory.
     pub(crate) resumer: Option<Arc<Resumer>>,
     /// Becomes true when the group is unregistered.

@@ -14,6 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
+use crate::log::budget::DiskBudget;
 use crate::snapshot::store::{SnapshotData, SnapshotStore};
 use crate::snapshot::stream::{CHUNK_TIMEOUT, IncomingSnapshot};
 
@@ -27,6 +28,7 @@ const MESSAGES_PER_WRITE: usize = 4;
 #[derive(Clone)]
 pub(crate) struct SnapshotReceiver {
     snapshots: SnapshotStore,
+    budget: DiskBudget,
     /// The size of the snapshot messages that this node sends.
     pub(super) message_bytes: usize,
     partial: Arc<Mutex<Option<PartialTransfer>>>,
@@ -72,8 +74,8 @@ impl SnapshotId {
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn new(snapshots: SnapshotStore, message_bytes: usize) -> Self {
-        Self { snapshots, message_bytes, partial: Arc::default() }
+    pub(crate) fn new(snapshots: SnapshotStore, budget: DiskBudget, message_bytes: usize) -> Self {
+        Self { snapshots, budget, message_bytes, partial: Arc::default() }
     }
 
     /// Returns how many bytes of this snapshot have been received. Waits for a transfer in progress
@@ -113,6 +115,9 @@ impl SnapshotReceiver {
             if let Some(previous) = current.take() {
                 previous.with_file(|file| file.take().map_or(Ok(()), PartialSnapshot::abandon))?;
             }
+            self.budget.prepare_snapshot(Some(id.total_bytes)).await;
+            let fits = snapshots.check_space(id.total_bytes);
+            fits.map_err(|error| Status::resource_exhausted(error.to_string()))?;
             let file = snapshots.begin_receive(id.checksum);
             let file = file.map_err(|error| Status::internal(error.to_string()))?;
             *current = Some(PartialTransfer { id, file: Arc::new(SyncMutex::new(Some(file))) });

@@ -24,7 +24,7 @@ use crate::types::{LogId, SnapshotMeta};
 
 /// The previous snapshot is kept as a fallback, in case the newest is corrupt and the log still
 /// reaches back far enough.
-const RETAINED_FILES: usize = 2;
+pub(crate) const RETAINED_FILES: usize = 2;
 
 /// Size of one read when a snapshot is sent to a follower.
 const CHUNK_BYTES: usize = 1 << 20;

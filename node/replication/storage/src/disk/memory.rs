@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::state::State;
-use super::{Disk, DiskFile, DiskLock, IoPressure, OpenMode};
+use super::{Disk, DiskFile, DiskLock, DiskSpace, IoPressure, OpenMode};
 
 /// An error to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,13 +98,19 @@ impl MemoryDisk {
         self.state().faults.directory_ops = Some(repeat_n(fault, count as usize));
     }
 
-    /// While the disk is full, files can be overwritten but not created or extended.
+    /// While the disk is full, files can be overwritten but not created or extended. As with a
+    /// quota, [`Disk::space`] does not show that.
     pub fn set_full(&self, is_full: bool) {
         self.state().faults.is_full = is_full;
     }
 
     pub fn is_full(&self) -> bool {
         self.state().faults.is_full
+    }
+
+    /// Limits the total size of the files. Without this call, the disk has no known size.
+    pub fn set_capacity(&self, bytes: u64) {
+        self.state().capacity_bytes = Some(bytes);
     }
 
     /// While the disk is slow, its files report [`IoPressure::Slow`].
@@ -197,6 +203,10 @@ impl Disk for MemoryDisk {
         }
         let path = path.to_owned();
         Ok(Box::new(MemoryLock { disk: self.mounted(&state), path }))
+    }
+
+    fn space(&self, _dir: &Path) -> io::Result<DiskSpace> {
+        self.checked_state()?.space().ok_or_else(|| io::ErrorKind::Unsupported.into())
     }
 }
 

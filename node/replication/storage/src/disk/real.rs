@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{Disk, DiskFile, DiskLock, IoPressure, OpenMode, parent};
+use super::{Disk, DiskFile, DiskLock, DiskSpace, IoPressure, OpenMode, parent};
 
 /// A write to the page cache takes microseconds. One that takes this long has blocked.
 const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(3);
@@ -112,6 +112,18 @@ impl Disk for RealDisk {
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
         file.try_lock()?;
         Ok(Box::new(file))
+    }
+
+    fn space(&self, dir: &Path) -> io::Result<DiskSpace> {
+        let volume = rustix::fs::statvfs(dir)?;
+        let [total_bytes, free_bytes] =
+            [volume.f_blocks, volume.f_bavail].map(|blocks| blocks.saturating_mul(volume.f_frsize));
+        // Some file systems, such as ramfs, report no size, and some network file systems an
+        // arbitrary large one.
+        if total_bytes == 0 || total_bytes.max(free_bytes) > 1 << 62 {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        Ok(DiskSpace { total_bytes, free_bytes })
     }
 }
 

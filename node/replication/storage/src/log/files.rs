@@ -7,11 +7,12 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quoris_types::{LogIndex, LogPosition};
+use quoris_types::{LogIndex, LogPosition, Term};
 
 use super::error::LogError;
 use super::segment::{Header, Segment, SegmentFile};
 use super::{Log, Purged, recover};
+use crate::disk::Disk;
 use crate::sync::SyncTicket;
 
 /// A roll syncs on the caller's thread, so it is postponed while more than this many bytes are
@@ -26,7 +27,15 @@ const ROLL_OVERDUE_FACTOR: u64 = 8;
 /// off the node thread.
 #[derive(Debug, Default)]
 #[must_use = "the files stay until the next start"]
-pub struct ObsoleteFiles(pub(super) Vec<(PathBuf, Arc<SegmentFile>)>);
+pub struct ObsoleteFiles(Vec<ObsoleteFile>);
+
+#[derive(Debug)]
+struct ObsoleteFile {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    /// The blocks are freed when the last handle is closed, which must not be on the node thread.
+    _handle: Option<Arc<SegmentFile>>,
+}
 
 impl ObsoleteFiles {
     pub fn is_empty(&self) -> bool {
@@ -39,22 +48,56 @@ impl ObsoleteFiles {
     /// Returns the first I/O error. The other files are still removed.
     pub fn remove(self) -> io::Result<()> {
         let mut outcome = Ok(());
-        for (path, file) in self.0 {
-            // The blocks are freed when the last handle is closed, which is here.
-            outcome = outcome.and(file.disk.remove_file(&path));
+        for file in self.0 {
+            outcome = outcome.and(file.disk.remove_file(&file.path));
         }
         outcome
     }
 }
 
 impl Log {
+    /// Bytes that the segment files occupy.
+    pub fn segment_bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.len.max(segment.recycled_bytes)).sum()
+    }
+
+    /// Bytes that the spare files occupy.
+    pub fn spare_bytes(&self) -> u64 {
+        self.spares.iter().map(|spare| spare.bytes).sum()
+    }
+
+    /// The last record of the oldest segment, unless that is also the newest.
+    pub fn oldest_segment_end(&self) -> Option<(LogIndex, Term)> {
+        let index = self.segments.get(1)?.first.previous()?;
+        Some((index, self.term_of(index)?)).filter(|end| Some(*end) > self.purged)
+    }
+
+    /// Changes the sizes of [`LogOptions`](super::LogOptions). Returns the spare files that exceed
+    /// the new limit.
+    pub fn set_limits(&mut self, segment_bytes: u64, spare_bytes: u64) -> ObsoleteFiles {
+        (self.options.segment_bytes, self.options.spare_bytes) = (segment_bytes, spare_bytes);
+        let mut excess_bytes = self.spare_bytes().saturating_sub(spare_bytes);
+        while let Some(spare) = self.spares.pop_front_if(|_| excess_bytes > 0) {
+            excess_bytes = excess_bytes.saturating_sub(spare.bytes);
+            self.make_obsolete(spare.path, None);
+        }
+        self.take_obsolete()
+    }
+
+    fn make_obsolete(&mut self, path: PathBuf, handle: Option<Arc<SegmentFile>>) {
+        self.obsolete.0.push(ObsoleteFile { disk: self.disk.clone(), path, _handle: handle });
+    }
+
     /// Starts a segment at `next_index` if there is none, the newest is full, or fsync has been
     /// enabled or disabled.
     pub(super) fn roll_if_due(&mut self, next_index: LogIndex) -> Result<(), LogError> {
         let Some(newest) = self.segments.last() else { return self.roll(next_index) };
         let mode_changed = newest.fsync_disabled != self.fsync_disabled;
+        // A recycled file that exceeds a lowered limit can be purged only once it has a successor.
+        let is_full = newest.len >= self.options.segment_bytes
+            || newest.recycled_bytes > self.options.spare_bytes.max(self.options.segment_bytes * 2);
         // Names must ascend, and `next` may be lower after a truncation of the whole log.
-        if newest.len < self.options.segment_bytes && !mode_changed || next_index < newest.first {
+        if !is_full && !mode_changed || next_index < newest.first {
             return Ok(());
         }
         let may_postpone = newest.len
@@ -139,11 +182,11 @@ impl Log {
                 watermark.raise(LogPosition { term, index });
             }
         }
-        let mut bytes: u64 = self.spares.iter().map(|spare| spare.bytes).sum();
+        let mut bytes = self.spare_bytes();
         for (spare, file) in purged.files {
             let is_idle = self.sync.forget_file(&file);
             if !is_idle || bytes + spare.bytes > self.options.spare_bytes {
-                self.obsolete.0.push((spare.path, file));
+                self.make_obsolete(spare.path, Some(file));
                 continue;
             }
             bytes += spare.bytes;

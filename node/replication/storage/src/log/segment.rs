@@ -71,6 +71,8 @@ pub(super) struct Segment {
     pub fsync_disabled: bool,
     /// Its valid length, where the next record goes.
     pub len: u64,
+    /// The size of the spare file that it overwrites, or 0.
+    pub recycled_bytes: u64,
     /// Its log offset: its distance in bytes from the start of the oldest segment at opening.
     pub start_offset: u64,
     pub file: Arc<SegmentFile>,
@@ -117,6 +119,7 @@ impl Segment {
             sequence,
             fsync_disabled,
             len: HEADER_BYTES as u64,
+            recycled_bytes: spare.map_or(0, |spare| spare.bytes),
             start_offset,
             file,
         })
@@ -133,7 +136,15 @@ impl Segment {
         let file = disk.open(&path, mode).map_err(LogError::io("open the segment", &path))?;
         let len = file.len().map_err(LogError::io("measure the segment", &path))?;
         let file = SegmentFile::new(disk, path, file);
-        Ok(Segment { first, sequence, fsync_disabled: false, len, start_offset: 0, file })
+        Ok(Segment {
+            first,
+            sequence,
+            fsync_disabled: false,
+            len,
+            recycled_bytes: 0,
+            start_offset: 0,
+            file,
+        })
     }
 
     /// Reads and validates the header. The inner error describes a defect that a crash may

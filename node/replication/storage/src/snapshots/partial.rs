@@ -55,6 +55,8 @@ impl PartialSnapshot {
             let (path, expected) = (self.path.clone(), self.received);
             return Err(SnapshotError::Gap { path, offset, expected });
         }
+        let fits = self.snapshots.check_space(chunk.len() as u64);
+        fits.map_err(io_error("write the file", &self.path))?;
         // After a failed sync, the bytes written earlier cannot be trusted either.
         let written = append_with_periodic_sync(&*self.file, chunk, offset).inspect_err(|_| {
             (self.received, self.digest, self.tail) = (0, CRC64.digest(), Vec::new());

@@ -51,7 +51,10 @@ impl SnapshotWriter {
     /// # Errors
     /// [`SnapshotError::Io`].
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        if let Err(error) = append_with_periodic_sync(&*self.file, bytes, self.len) {
+        let fits = self.snapshots.check_space(bytes.len() as u64);
+        if let Err(error) =
+            fits.and_then(|()| append_with_periodic_sync(&*self.file, bytes, self.len))
+        {
             discard(&self.snapshots, &self.path);
             return Err(io_error("write the snapshot", &self.path)(error));
         }

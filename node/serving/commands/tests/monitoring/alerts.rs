@@ -116,7 +116,7 @@ const ALERTS: &[Alert] = &[
         expr: "increase(redis_errors_total{err=\"OOM\"}[5m]) > 0 and QUORIS_NODES",
         for_duration: "",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, is out of memory and rejects writes",
-        description: "The node has reached maxmemory and cannot evict keys. Raise the limit, add a shard, or set a maxmemory-policy.",
+        description: "The node has reached maxmemory and cannot evict keys. Raise the limit, add a shard, or set a maxmemory-policy. A lack of disk space causes the same error code.",
     },
     Alert {
         name: "QuorisDiskAlmostFull",
@@ -125,6 +125,14 @@ const ALERTS: &[Alert] = &[
         for_duration: "5m",
         summary: "The disk of {{ $labels.instance }}, port {{ $labels.port }}, has {{ $value | humanizePercentage }} left",
         description: "A node with a full disk acknowledges no writes and steps down as leader. Free space or enlarge the disk.",
+    },
+    Alert {
+        name: "QuorisOutOfDiskSpace",
+        severity: Critical,
+        expr: "quoris_disk_writable_bytes == 0",
+        for_duration: "1m",
+        summary: "{{ $labels.instance }}, port {{ $labels.port }}, has no disk space for more data",
+        description: "A snapshot of more data would not fit. The shard rejects writes that add data, or this node falls behind. Delete keys, free space or enlarge the disk.",
     },
     Alert {
         name: "QuorisDiskFillingUp",
@@ -156,7 +164,15 @@ const ALERTS: &[Alert] = &[
         expr: "quoris_archive_status == 0",
         for_duration: "10m",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, cannot write to archive-dir",
-        description: "Point-in-time recovery past the last backup needs the archive. Once archive-backlog-size is reached, the archive will have a gap.",
+        description: "Point-in-time recovery past the last backup needs the archive. Once archive-backlog-size or the disk budget is reached, the archive will have a gap.",
+    },
+    Alert {
+        name: "QuorisArchiveGap",
+        severity: Warning,
+        expr: "increase(quoris_archive_gaps_total[1h]) > 0",
+        for_duration: "",
+        summary: "{{ $labels.instance }}, port {{ $labels.port }}, has dropped log that was not archived",
+        description: "Point-in-time recovery cannot pass a gap in the archive. Repair the archive, then take a new backup.",
     },
     Alert {
         name: "QuorisBackupTooOld",

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quoris_engine::{Args, CommandError, error};
 use quoris_shard_api::Admission;
+use quoris_shard_api::error::NO_DISK_SPACE;
 
 use super::checks::{Checked, Refusal};
 use super::run::Runner;
@@ -41,7 +42,7 @@ impl Runner<'_> {
             Admission::Reject if self.waits_for_other_clients() => {
                 Err(Refusal::Wait(ConnectionState::InFlight))
             }
-            Admission::Reject => Err(Refusal::Reject(error::OUT_OF_MEMORY)),
+            Admission::Reject => Err(self.reject_write()),
         }
     }
 
@@ -63,8 +64,14 @@ impl Runner<'_> {
         {
             Refusal::Wait(ConnectionState::InFlight)
         } else {
-            Refusal::Reject(error::OUT_OF_MEMORY)
+            self.reject_write()
         }
+    }
+
+    #[cold]
+    fn reject_write(&self) -> Refusal {
+        let is_disk = self.gateway.service.is_limited_by_disk();
+        Refusal::Reject(if is_disk { NO_DISK_SPACE } else { error::OUT_OF_MEMORY })
     }
 
     /// Whether a request that does not fit should be retried because other clients hold the memory.

@@ -5,6 +5,7 @@ use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::{Args, CommandError};
 use quoris_forwarding::gateway::UnitKind;
 use quoris_resp::{Writer, encode_command};
+use quoris_shard_api::error::NO_DISK_SPACE;
 use quoris_shard_api::{ItemKind, Request, Transaction};
 
 use super::run::{Runner, StepResult};
@@ -75,7 +76,9 @@ impl Runner<'_> {
     pub(super) fn postpones_error(&self, error: &CommandError) -> bool {
         self.has_joined_batch
             && !self.session.is_in_multi()
-            && (*error == OUT_OF_MEMORY || self.session.proxy().is_some() || self.is_batch_full())
+            && ([OUT_OF_MEMORY, NO_DISK_SPACE].contains(error)
+                || self.session.proxy().is_some()
+                || self.is_batch_full())
     }
 
     /// Writes a reply, or queues it in the open batch if it follows a pipelined write.

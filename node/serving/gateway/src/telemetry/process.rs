@@ -3,7 +3,6 @@
 //!
 //! Tests and the simulation use [`NoProcess`], which reports nothing and does nothing.
 
-use std::path::Path;
 use std::time::Duration;
 
 use quoris_cluster::{AttributedMemory, ProcessMemory};
@@ -24,13 +23,6 @@ pub struct MemoryUse {
     pub rss: u64,
     /// Total memory of the machine.
     pub total: u64,
-}
-
-/// Capacity and free space of a file system, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiskUse {
-    pub total: u64,
-    pub free: u64,
 }
 
 /// CPU time consumed.
@@ -73,11 +65,6 @@ pub trait Process {
 
     fn cpu(&self) -> CpuUse {
         CpuUse::default()
-    }
-
-    /// Returns the usage of the file system that holds the directory, if known.
-    fn disk(&self, _directory: &Path) -> Option<DiskUse> {
-        None
     }
 
     /// Returns the process ID, or 0 if there is none.

@@ -107,6 +107,9 @@ impl ReplicationImporter {
         if !self.accountant.admits_replicated_writes(self.buffered_bytes() + requests.len()) {
             return Err(DataError::OutOfMemory);
         }
+        while self.accountant.must_wait_for_disk((self.buffered_bytes() + requests.len()) as u64) {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
         // Function libraries are loaded in the interpreter, which a paused script holds.
         poll_fn(|cx| self.clients.get().poll_ready(cx)).await;
         let start_offset = self.applied_offset();

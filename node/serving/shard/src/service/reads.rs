@@ -174,6 +174,10 @@ impl<F: Frontend> Memory for Service<F> {
         self.eviction.is_out_of_memory()
     }
 
+    fn is_limited_by_disk(&self) -> bool {
+        self.shard.admission.is_limited_by_disk()
+    }
+
     fn has_eviction_backlog(&self) -> bool {
         self.shard.admission.has_eviction_backlog()
     }

@@ -38,7 +38,11 @@ impl<F: Frontend> Service<F> {
         let bytes = pending.request_bytes() as u64;
         let has_backlog = bytes > BACKLOG_BYTES_MIN
             && (bytes > bytes_max() || pending.script_bytes() > SCRIPT_BYTES_MAX);
-        if has_backlog { Err(NoRoom::Backlog) } else { Ok(()) }
+        if has_backlog || self.accountant.must_wait_for_disk(bytes) {
+            Err(NoRoom::Backlog)
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -207,6 +207,10 @@ impl StateMachine for ShardMachine {
         }
     }
 
+    fn data_bytes(&self) -> u64 {
+        self.shard.upgrade().map_or(0, |shard| shard.accountant.data_bytes())
+    }
+
     fn begin_snapshot(&mut self, out: &mut Vec<u8>) -> SnapshotProgress {
         let Some(shard) = self.running_shard() else { return SnapshotProgress::Replaced };
         if !shard.has_valid_state() {

@@ -27,8 +27,8 @@ impl Faults {
     }
 
     /// Returns the error, if any, for a write that extends its file by `growth` bytes.
-    pub fn write_error(&mut self, growth: u64) -> Option<io::Error> {
-        let no_space = (self.is_full && growth > 0).then_some(Fault::NoSpace);
+    pub fn write_error(&mut self, growth: u64, exceeds_capacity: bool) -> Option<io::Error> {
+        let no_space = (self.is_full && growth > 0 || exceeds_capacity).then_some(Fault::NoSpace);
         let fault = self.writes.as_mut().and_then(Iterator::next).or(no_space);
         self.inject(fault)
     }

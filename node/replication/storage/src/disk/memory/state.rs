@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::super::{OpenMode, parent};
+use super::super::{DiskSpace, OpenMode, parent};
 use super::faults::Faults;
 
 const SECTOR_BYTES: usize = 512;
@@ -16,6 +16,7 @@ pub(super) struct State {
     pub ignore_syncs: bool,
     pub faults: Faults,
     pub sync_count: u64,
+    pub capacity_bytes: Option<u64>,
     /// The number of changes until the simulated power failure, if one is scheduled.
     pub changes_left: Option<u64>,
     pub locks: BTreeSet<PathBuf>,
@@ -159,10 +160,20 @@ impl State {
         self.inodes.get_mut(&inode).expect("an inode outlives all valid handles")
     }
 
+    /// A file frees its space when it is removed, even if it is still open.
+    pub fn space(&self) -> Option<DiskSpace> {
+        let total_bytes = self.capacity_bytes?;
+        let inodes = self.directories.values().flat_map(|directory| directory.visible.values());
+        let used_bytes: u64 = inodes.map(|inode| self.content(*inode).len() as u64).sum();
+        Some(DiskSpace { total_bytes, free_bytes: total_bytes.saturating_sub(used_bytes) })
+    }
+
     pub fn write(&mut self, inode: u64, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.count_change()?;
         let end = self.content(inode).len() as u64;
-        let fault = self.faults.write_error((offset + bytes.len() as u64).saturating_sub(end));
+        let growth = (offset + bytes.len() as u64).saturating_sub(end);
+        let exceeds_capacity = self.space().is_some_and(|space| growth > space.free_bytes);
+        let fault = self.faults.write_error(growth, exceeds_capacity);
         let written = if fault.is_some() { &bytes[..bytes.len() / 2] } else { bytes };
         self.inode_mut(inode).change(ByteChange::Write(offset, written.to_vec()));
         fault.map_or(Ok(()), Err)

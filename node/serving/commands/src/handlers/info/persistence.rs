@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quoris_gateway::process::DiskUse;
+use quoris_storage::disk::DiskSpace;
 use quoris_types::LogIndex;
 
 use super::context::InfoContext;
@@ -53,8 +53,11 @@ fields! { FIELDS:
     "aof_last_bgrewrite_status" => |cx| last_save_status(cx, SaveKind::Rewrite),
     "aof_rewrites" => |cx| cx.server.saves.stats(SaveKind::Rewrite).count,
     "aof_last_write_status" => |cx| FieldValue::Status { is_ok: cx.status.raft_state.fault.is_none() },
-    "quoris_disk_total_bytes" => |cx| disk(cx).map(|disk| disk.total),
-    "quoris_disk_free_bytes" => |cx| disk(cx).map(|disk| disk.free),
+    "quoris_disk_total_bytes" => |cx| disk(cx).map(|disk| disk.total_bytes),
+    "quoris_disk_free_bytes" => |cx| disk(cx).map(|disk| disk.free_bytes),
+    "quoris_disk_writable_bytes" => |cx| {
+        cx.server.shard.try_group().and_then(|group| group.own_disk_writable_bytes())
+    },
     "quoris_persistence" => |cx| cx.config.persistence().as_str(),
     "quoris_appendfsync" => |cx| cx.config.appendfsync().as_str(),
     "quoris_snapshot_index" => |cx| cx.status.snapshot.map_or(LogIndex::FIRST, |position| position.index),
@@ -69,6 +72,7 @@ fields! { FIELDS:
         let applied = cx.status.applied.map_or(LogIndex::FIRST, |applied| applied.index + 1);
         applied.entries_since(LogIndex::after(archive.last))
     }),
+    "quoris_archive_gaps" => |cx| cx.archive.map(|archive| archive.gaps),
     "loading_start_time" => |cx| cx.loading.map(|_| cx.server.shard.started_ms() / 1000),
     "loading_total_bytes" => |cx| cx.loading.map(|status| status.total_bytes),
     "loading_loaded_bytes" => |cx| cx.loading.map(|status| status.loaded_bytes),
@@ -77,8 +81,8 @@ fields! { FIELDS:
 }
 
 /// Returns the usage of the file system that holds the data directory.
-fn disk(cx: &InfoContext<'_>) -> Option<DiskUse> {
-    cx.gateway.instruments.process().disk(cx.config.dir())
+fn disk(cx: &InfoContext<'_>) -> Option<DiskSpace> {
+    cx.server.storage.disk.space(cx.config.dir()).ok()
 }
 
 /// Returns how long a snapshot of this kind has been running. Automatic snapshots count as saves.

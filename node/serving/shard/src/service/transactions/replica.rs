@@ -244,6 +244,7 @@ impl<F: Frontend> Service<F> {
             && !(lock.writes
                 && self.sync_pacing.is_active()
                 && self.sync_pacing.holds_writes(Instant::now()))
+            && !(lock.writes && self.accountant.must_wait_for_disk(0))
             && placement.colocation().version == lock.colocation_version
             && locks.slots().all(|slot| cluster.owns(slot) && self.serves(slot))
             && (placement.is_plain() || keys().all(|key| !placement.is_blocked(key.db, key.name)));

@@ -153,8 +153,10 @@ pub(super) const FIELDS: Fields = &[
     )),
     same_name(gauge("quoris_archive_status", "0 if the archive cannot be written")),
     same_name(gauge("quoris_archive_lag", "Applied entries not yet archived")),
+    same_name(counter("quoris_archive_gaps", "Times that unarchived log was dropped")),
     same_name(gauge("quoris_disk_total_bytes", "Size of the data directory's file system")),
     same_name(gauge("quoris_disk_free_bytes", "Free space for the data directory")),
+    same_name(gauge("quoris_disk_writable_bytes", "Data growth for which the disk has space")),
 ];
 
 type ClusterValue = fn(&ClusterSummary) -> f64;
