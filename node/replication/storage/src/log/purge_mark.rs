@@ -86,7 +86,7 @@ impl PurgeMarkFile {
 }
 
 impl PurgeMarkWriter {
-    /// Reads the newest valid mark and makes it durable. The file is rewritten first, because after
+    /// Reads the newest valid mark and makes it durable. Valid copies are rewritten first, because after
     /// a failed sync the page cache may hold data that the disk does not.
     fn recover(&mut self, disk: &Arc<dyn Disk>) -> io::Result<()> {
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
@@ -96,10 +96,13 @@ impl PurgeMarkWriter {
             let mut copy = [0; COPY_BYTES];
             if offset + COPY_BYTES as u64 <= len {
                 file.read_exact_at(&mut copy, offset)?;
-                marks.extend(decode(&copy));
+            }
+            // A copy that was never written is a hole, which a full disk cannot fill.
+            if let Some(mark) = decode(&copy) {
+                rewrite_in_place(file.as_ref(), offset..offset + COPY_BYTES as u64)?;
+                marks.push(mark);
             }
         }
-        rewrite_in_place(file.as_ref(), 0..len)?;
         file.sync_data()?;
         self.file = Some(file);
         if let Some((sequence, newest)) = marks.into_iter().max() {
