@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quoris_bus::Multiplexer;
+use quoris_bus::{Multiplexer, Work};
 use quoris_commands::Server;
 use quoris_consensus::APPLY_PANICKED;
 use quoris_env::event_log::NoopEventLog;
@@ -19,13 +19,13 @@ use quoris_env::{
 };
 use quoris_server::{Node, ProcessState};
 use quoris_storage::{Compaction, DataDir, Disk, MemoryDisk, PendingSync, Syncer, open_meta};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use crate::corruption::Corruption;
 use crate::disk::{self, DATA_DIR, Mounts};
-use crate::memory::Memory;
+use crate::memory::{Memory, SimulatedProcess};
 use crate::node_thread::NodeThread;
 use crate::random::Random;
 use crate::settings::NodeSettings;
@@ -80,6 +80,8 @@ pub struct Machine {
     pub exit_reason: RefCell<Option<String>>,
     /// Triggers a snapshot on the running node.
     pub snapshot_trigger: Rc<Notify>,
+    /// Makes the running node execute a read of this duration.
+    pub slow_reads: watch::Sender<Duration>,
 }
 
 impl Machine {
@@ -129,11 +131,23 @@ impl Machine {
             let node = Node::start_in_process(config, &env, &mut process).await?;
             self.has_lost_files.set(false);
             *self.memory.server.borrow_mut() = Rc::downgrade(node.server());
-            node.server().gateway.instruments.set_process(self.memory.clone());
+            node.server().gateway.instruments.set_process(Rc::new(SimulatedProcess {
+                memory: self.memory.clone(),
+                thread: self.thread.clone(),
+            }));
             let running = Rc::downgrade(node.server());
             let snapshots = spawn_local(take_snapshots(running, Rc::clone(&self.snapshot_trigger)));
             let raft_state = node.server().shard.try_group().map(|group| group.watch());
+            let liveness = Arc::clone(node.server().shard.cluster().peers.liveness());
+            let (mut durations, thread) = (self.slow_reads.subscribe(), self.thread.clone());
+            let slow_reads = spawn_local(async move {
+                while durations.changed().await.is_ok() {
+                    let _executing = liveness.activity().execute(Work::Read);
+                    thread.prolong_work(Arc::clone(&liveness), *durations.borrow());
+                }
+            });
             let exit = node.run().await;
+            slow_reads.abort();
             snapshots.abort();
             let fault = raft_state.and_then(|state| state.borrow().fault.clone());
             if let Some(fault) = fault.filter(|_| exit == Exit::Failed) {
@@ -166,7 +180,7 @@ impl Machine {
         let disk = disk_monitor.attach(disk, &data);
         let meta = open_meta(&disk, &data, Compaction::Inline)?;
         Ok(Env {
-            transport: self.transport.clone(),
+            transport: self.transport.on_thread(self.thread.clone()),
             disk,
             disk_monitor,
             meta: Arc::new(meta),

@@ -244,6 +244,7 @@ impl FaultProfile {
     }
 
     /// Returns the faults that last for a period and are then healed.
+    #[expect(clippy::too_many_lines, reason = "it is a table")]
     fn faults(self) -> FaultMix {
         match self {
             FaultProfile::Outages
@@ -327,6 +328,8 @@ impl FaultProfile {
             FaultProfile::Stalls => &[
                 (3, stalls::stall),
                 (3, stalls::pause),
+                (2, stalls::slow_entry),
+                (2, stalls::slow_read),
                 (1, crashes::crash_leader),
                 (1, network::partition),
             ],

@@ -3,6 +3,7 @@
 mod lost_nodes;
 mod message_order;
 mod round_trips;
+mod slow_commands;
 mod small_disks;
 mod subscribers;
 mod timeouts;

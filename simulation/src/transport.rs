@@ -17,6 +17,8 @@ use quoris_env::Transport;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
+use crate::node_thread::NodeThread;
+
 /// The highest latency of any run. A partition also drops the segments that are in flight.
 pub const LATENCY_MAX: Duration = Duration::from_millis(20);
 
@@ -30,6 +32,8 @@ pub struct SimulatedTcp {
     outages: Arc<Mutex<Vec<Outage>>>,
     /// If the resolver is down, the time after which a lookup fails.
     resolver_failure: Arc<Mutex<Option<Duration>>>,
+    /// The thread that serves the connections.
+    thread: NodeThread,
 }
 
 /// A period of simulated time in which the segments to `peer` are lost.
@@ -41,6 +45,11 @@ struct Outage {
 }
 
 impl SimulatedTcp {
+    /// Returns a transport whose connections stop while `thread` is stalled.
+    pub fn on_thread(&self, thread: NodeThread) -> Self {
+        Self { thread, ..self.clone() }
+    }
+
     /// Records that the network starts to drop this machine's segments to `peer`.
     pub fn on_partition(&self, peer: IpAddr, now: Duration) {
         self.outages().push(Outage { peer, start: now.saturating_sub(LATENCY_MAX), end: None });
@@ -97,6 +106,15 @@ impl Transport for SimulatedTcp {
         let (stream, peer) = listener.0.accept().await?;
         Ok((listener.1.wrap(stream)?, peer))
     }
+
+    fn for_other_thread(&self) -> Self {
+        self.on_thread(NodeThread::default())
+    }
+
+    fn move_to_current_runtime(stream: &mut Self::Stream) -> io::Result<()> {
+        stream.transport = stream.transport.for_other_thread();
+        Ok(())
+    }
 }
 
 pub struct SimulatedStream {
@@ -124,6 +142,7 @@ impl AsyncRead for SimulatedStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        ready!(self.transport.thread.poll_running(cx));
         let start = buf.filled().len();
         loop {
             ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
@@ -141,6 +160,7 @@ impl AsyncWrite for SimulatedStream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.transport.thread.poll_running(cx));
         if self.has_outage_ended().is_none() {
             self.written_at = turmoil::sim_elapsed();
         }

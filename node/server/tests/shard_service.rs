@@ -158,6 +158,8 @@ impl Frontend for TestNode {
 }
 
 impl Host for TestNode {
+    fn sleep(&self, _: Duration) {}
+
     fn options(&self) -> ShardOptions {
         ShardOptions {
             hz: 10,

@@ -139,6 +139,24 @@ pub struct FetchTopologyReply {
     #[prost(uint64, optional, tag = "3")]
     pub leader: ::core::option::Option<u64>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BusyReport {
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    /// For how long the node thread has been busy without interruption.
+    #[prost(uint64, tag = "2")]
+    pub busy_ms: u64,
+    /// What it is executing, for operators. Contains no keys or values.
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BusyReply {
+    /// The shard log index of the last entry with commands that the receiver has
+    /// applied, or 0.
+    #[prost(uint64, tag = "1")]
+    pub applied: u64,
+}
 /// Generated client implementations.
 pub mod admin_client {
     #![allow(
@@ -347,6 +365,29 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quoris.admin.v1.Admin", "FetchTopology"));
             self.inner.unary(req, path, codec).await
         }
+        /// Tells a node that the sender's node thread is executing a slow command. The
+        /// sender's watchdog thread repeats this until the command ends.
+        pub async fn report_busy(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BusyReport>,
+        ) -> std::result::Result<tonic::Response<super::BusyReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quoris.admin.v1.Admin/ReportBusy",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quoris.admin.v1.Admin", "ReportBusy"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -394,6 +435,12 @@ pub mod admin_server {
             tonic::Response<super::FetchTopologyReply>,
             tonic::Status,
         >;
+        /// Tells a node that the sender's node thread is executing a slow command. The
+        /// sender's watchdog thread repeats this until the command ends.
+        async fn report_busy(
+            &self,
+            request: tonic::Request<super::BusyReport>,
+        ) -> std::result::Result<tonic::Response<super::BusyReply>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct AdminServer<T> {
@@ -675,6 +722,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchTopologySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quoris.admin.v1.Admin/ReportBusy" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportBusySvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::BusyReport>
+                    for ReportBusySvc<T> {
+                        type Response = super::BusyReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BusyReport>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::report_busy(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportBusySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -132,6 +132,11 @@ pub struct AppendRequest {
     /// `LeaderView.is_resuming`.
     #[prost(bool, tag = "8")]
     pub is_resume_finished: bool,
+    /// Only in a heartbeat of the leader's watchdog thread: the committed entry
+    /// that the leader is applying. Unlike `commit`, it says nothing about the end
+    /// of the committed log.
+    #[prost(message, optional, tag = "9")]
+    pub applying: ::core::option::Option<LogId>,
 }
 /// What a follower needs to find out whether it, or the rest of the group, has
 /// lost entries.

@@ -3,8 +3,6 @@
 
 use std::rc::Rc;
 
-use quoris_gateway::process::Process as _;
-
 use super::{Fault, pick_nodes};
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;

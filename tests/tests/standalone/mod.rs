@@ -23,6 +23,7 @@ mod scope;
 mod sentinel;
 mod settings;
 mod shards;
+mod slow_commands;
 mod transactions;
 
 use std::net::SocketAddr;

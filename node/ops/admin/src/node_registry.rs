@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quoris_commands::Server;
-use quoris_commands::admin::{DiskHealth, Member, Sample, Unfit};
+use quoris_commands::admin::{DiskHealth, Member, Peers, Sample, Unfit};
 use quoris_diagnostics::health::{Exclusions, NotReady, readiness};
 use quoris_gateway::{AdminTls, RelayedPeer};
 use serde_json::{Value, json};
@@ -17,6 +17,9 @@ use tokio::time::timeout;
 
 /// Timeout for a query. A node answers between two iterations of its event loop.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often a query that is waiting checks whether its node is busy.
+const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Shorter timeout for a query that another node can answer instead.
 const FALLBACK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -86,6 +89,14 @@ pub struct NodeRegistry(Arc<Mutex<Nodes>>);
 /// The nodes by port; `None` while the node is not running.
 type Nodes = BTreeMap<u16, Option<RunningNode>>;
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Probe {
+    Replica(Exclusions),
+    Gateway,
+}
+
+type Verdict = Result<(), NotReady>;
+
 #[derive(Clone)]
 struct RunningNode {
     /// 40 hex digits.
@@ -94,10 +105,28 @@ struct RunningNode {
     tls_port: u16,
     queries: mpsc::Sender<NodeQuery>,
     disk: DiskHealth,
+    peers: Peers,
+    /// The latest answer to each probe.
+    verdicts: Arc<Mutex<BTreeMap<Probe, Verdict>>>,
     tls: watch::Receiver<Option<AdminTls>>,
 }
 
 impl RunningNode {
+    fn verdicts(&self) -> std::sync::MutexGuard<'_, BTreeMap<Probe, Verdict>> {
+        self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Answers for a busy node, which stays as ready as it was. All replicas are busy with a slow
+    /// write, so a load balancer would otherwise drop every client.
+    fn verdict_while_busy(&self, probe: Probe) -> Option<Verdict> {
+        let pause = self.peers.liveness().own_pause()?;
+        let previous = self.verdicts().get(&probe).cloned();
+        let previous = previous.filter(|_| pause.duration() < self.peers.timing().entry_timeout());
+        let (work, seconds) = (&pause.description, pause.duration().as_secs());
+        let reason = format!("has been busy with {work} for {seconds} s");
+        Some(previous.unwrap_or(Err(NotReady::Reported(reason))))
+    }
+
     /// Queues `query` for the node's thread. Returns `None` if the queue is full or closed.
     fn ask<T: Send + 'static>(
         &self,
@@ -140,8 +169,16 @@ impl NodeRegistry {
         let tls = server.gateway.tls.watch_admin();
         let (sender, queries) = mpsc::channel(QUERIES_MAX);
         let ports = server.gateway.ports.get();
-        let node =
-            RunningNode { id, port: ports.plain, tls_port: ports.tls, queries: sender, disk, tls };
+        let node = RunningNode {
+            id,
+            port: ports.plain,
+            tls_port: ports.tls,
+            queries: sender,
+            disk,
+            peers: server.gateway.cluster.peers.clone(),
+            verdicts: Arc::default(),
+            tls,
+        };
         self.nodes().insert(port, Some(node));
         Registration { registry: self.clone(), port, queries }
     }
@@ -227,10 +264,10 @@ impl NodeRegistry {
         requester: Option<&Requester>,
     ) -> Vec<(u16, NodeStatus<Result<Vec<Sample>, Denied>>)> {
         let requester = requester.cloned();
-        self.query_all(move |server| {
+        let query = move |server: &Rc<Server>| {
             requester.map_or(Ok(()), |it| it.authorize(server)).map(|()| server.metrics())
-        })
-        .await
+        };
+        self.query_all(query, |_| None).await
     }
 
     /// Returns the [`readiness`] of every node.
@@ -238,8 +275,10 @@ impl NodeRegistry {
         &self,
         exclude: Exclusions,
     ) -> Vec<(u16, NodeStatus<Result<(), NotReady>>)> {
-        self.probe(move |server| readiness(&server.identity.node_id, &server.health(), exclude))
-            .await
+        self.probe(Probe::Replica(exclude), move |server| {
+            readiness(&server.identity.node_id, &server.health(), exclude)
+        })
+        .await
     }
 
     /// Returns for every node whether its standalone port is ready, or why not.
@@ -247,40 +286,65 @@ impl NodeRegistry {
         &self,
     ) -> Vec<(u16, NodeStatus<Result<(), NotReady>>)> {
         let not_ready = |reason: Unfit| NotReady::Reported(reason.to_string());
-        self.probe(move |server| server.gateway.standalone_readiness().map_err(not_ready)).await
-    }
-
-    async fn probe(
-        &self,
-        check: impl FnOnce(&Rc<Server>) -> Result<(), NotReady> + Clone + Send + 'static,
-    ) -> Vec<(u16, NodeStatus<Result<(), NotReady>>)> {
-        self.query_all(move |server| {
-            let membership = &server.gateway.cluster.membership;
-            let is_removed = membership.is_removed() && !membership.is_fenced();
-            if is_removed { Err(NotReady::Removed) } else { check(server) }
+        self.probe(Probe::Gateway, move |server| {
+            server.gateway.standalone_readiness().map_err(not_ready)
         })
         .await
     }
 
+    async fn probe(
+        &self,
+        probe: Probe,
+        check: impl FnOnce(&Rc<Server>) -> Result<(), NotReady> + Clone + Send + 'static,
+    ) -> Vec<(u16, NodeStatus<Result<(), NotReady>>)> {
+        let query = move |server: &Rc<Server>| {
+            let membership = &server.gateway.cluster.membership;
+            let is_removed = membership.is_removed() && !membership.is_fenced();
+            if is_removed { Err(NotReady::Removed) } else { check(server) }
+        };
+        let statuses = self.query_all(query, |node| node.verdict_while_busy(probe)).await;
+        let nodes = self.nodes();
+        for (port, status) in &statuses {
+            if let (Some(Some(node)), NodeStatus::Responded(verdict)) = (nodes.get(port), status)
+                && node.peers.liveness().own_pause().is_none()
+            {
+                node.verdicts().insert(probe, verdict.clone());
+            }
+        }
+        statuses
+    }
+
+    /// `substitute` may answer for a node that has not responded yet.
     async fn query_all<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Rc<Server>) -> T + Clone + Send + 'static,
+        substitute: impl Fn(&RunningNode) -> Option<T>,
     ) -> Vec<(u16, NodeStatus<T>)> {
         let nodes: Vec<_> = self.nodes().iter().map(|(port, node)| (*port, node.clone())).collect();
         // Send all queries before awaiting the first response.
-        let sent =
-            nodes.into_iter().map(|(port, node)| (port, node.map(|it| it.ask(query.clone()))));
-        let sent: Vec<_> = sent.collect();
+        let ask = |node: RunningNode| (node.ask(query.clone()), node);
+        let sent: Vec<_> = nodes.into_iter().map(|(port, node)| (port, node.map(ask))).collect();
         let mut statuses = Vec::new();
-        for (port, response_rx) in sent {
-            let status = match response_rx {
+        for (port, sent) in sent {
+            let status = match sent {
                 None => NodeStatus::NotRunning,
-                Some(None) => NodeStatus::Unresponsive,
-                Some(Some(response_rx)) => match timeout(QUERY_TIMEOUT, response_rx).await {
-                    Ok(Ok(response)) => NodeStatus::Responded(response),
-                    Ok(Err(_)) => NodeStatus::NotRunning,
-                    Err(_) => NodeStatus::Unresponsive,
-                },
+                Some((None, _)) => NodeStatus::Unresponsive,
+                Some((Some(mut response_rx), node)) => {
+                    let response = async {
+                        loop {
+                            if let Ok(response) =
+                                timeout(BUSY_CHECK_INTERVAL, &mut response_rx).await
+                            {
+                                return response
+                                    .map_or(NodeStatus::NotRunning, NodeStatus::Responded);
+                            }
+                            if let Some(response) = substitute(&node) {
+                                return NodeStatus::Responded(response);
+                            }
+                        }
+                    };
+                    timeout(QUERY_TIMEOUT, response).await.unwrap_or(NodeStatus::Unresponsive)
+                }
             };
             statuses.push((port, status));
         }

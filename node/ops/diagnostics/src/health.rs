@@ -91,7 +91,7 @@ pub fn local_fault(health: &NodeHealth) -> Option<String> {
 }
 
 /// The conditions that a readiness probe ignores, from its `exclude` parameters.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Exclusions {
     /// The state of the topology group, which is not needed to serve keys.
     pub topology: bool,
@@ -100,7 +100,7 @@ pub struct Exclusions {
 }
 
 /// Why a node is not ready.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
     #[error("was removed from its cluster")]
     Removed,

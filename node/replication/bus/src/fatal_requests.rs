@@ -19,8 +19,8 @@ use tokio::time::timeout;
 
 use crate::Peers;
 
-/// A request that has blocked the node thread for this long is reported. The keepalive of its stream
-/// can fail before `engine-stall-timeout` has passed.
+/// A request that has blocked the node thread for this long is reported, so that the report has
+/// arrived when the node is replaced.
 const STALL_REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// The limit for sending a report, and thus for delaying the exit after a panic.

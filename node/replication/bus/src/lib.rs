@@ -11,6 +11,8 @@
 //! calls that reach it because an address was reassigned. A node without a secret has no peers and
 //! rejects all calls.
 //!
+//! Timeouts that wait for another node do not count the time in which it is busy ([`Liveness`]).
+//!
 //! Processes that run several nodes share their control and pub/sub connections ([`Multiplexer`]).
 //!
 //! The bus queries the [`AddressBook`] for every connection, and stores only the last answers of
@@ -18,16 +20,19 @@
 
 mod client;
 mod fatal_requests;
+mod liveness;
 mod multiplexer;
 mod secret;
 mod server;
 mod timing;
 mod tls;
 
+pub use client::admin::BusyReport;
 pub use client::link::Channel;
 pub use client::names::NameCache;
 pub use client::peers::{AddressBook, MESSAGE_BYTES_MAX, Peers, TrafficClass};
 pub use fatal_requests::{FatalRequests, ForwardedId};
+pub use liveness::{Activity, AppliedEntry, Deadline, Executing, Liveness, Pause, Work};
 pub use multiplexer::Multiplexer;
 pub use secret::Secret;
 pub use server::{

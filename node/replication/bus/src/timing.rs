@@ -120,9 +120,15 @@ impl Timing {
     }
 
     /// For incoming connections. Every node has some from every other, so probes are only the last
-    /// resort for those that [`Peers::close_inbound`](crate::Peers::close_inbound) misses.
+    /// resort for those that [`Peers::close_inbound`](crate::Peers::close_inbound) misses. The
+    /// server does not know whether its client is busy, so it waits for as long as it may be.
     pub(crate) fn inbound_keepalive(&self) -> Keepalive {
-        Keepalive { interval: Duration::from_mins(2), ..self.keepalive() }
+        Keepalive { interval: Duration::from_mins(2), timeout: self.entry_timeout() }
+    }
+
+    /// A node that has been applying one entry for this long is not ready.
+    pub fn entry_timeout(&self) -> Duration {
+        self.at_least(600_000, 1)
     }
 
     /// Minimum interval between probes of the pub/sub connection to a peer that seems healthy.

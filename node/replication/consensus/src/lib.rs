@@ -99,7 +99,7 @@
 //! Everything runs on the node thread, in a current-thread runtime, so state machines may hold
 //! `Rc`s. The exceptions are `fdatasync` and snapshot file I/O. The apply loop yields every
 //! millisecond, mainly for heartbeats. A single entry is never interrupted; while a slow one runs,
-//! the [`StallWatchdog`] sends the leader's heartbeats. Randomness and time are injected
+//! the [`StallWatchdog`] sends the leader's heartbeats and reports the node as busy. Randomness and time are injected
 //! ([`RngScope`], tokio's clock), so that simulation runs are reproducible.
 //!
 //! [`Clock::boot_time`]: quoris_env::Clock::boot_time

@@ -32,6 +32,13 @@ pub trait Transport: Clone + Send + Sync + 'static {
         listener: &mut Self::Listener,
     ) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
 
+    /// Returns the transport for a thread other than the node thread. A simulation needs it to tell
+    /// which connections a stall affects.
+    #[must_use]
+    fn for_other_thread(&self) -> Self {
+        self.clone()
+    }
+
     /// Makes the calling thread's runtime wait for the stream's events, instead of the runtime that
     /// opened it. The default suits streams that are not tied to a runtime.
     ///

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+pub use quoris_bus::Peers;
 use quoris_cluster::ReplicaConditions;
 pub use quoris_cluster::Unfit;
 pub use quoris_consensus::DiskHealth;

@@ -15,7 +15,7 @@ use quoris_engine::{CommandError, Result, Settings};
 use quoris_gateway::node_error;
 use quoris_shard::Shard;
 use quoris_topology::{ClusterSettings, Node, SettingsChange};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::reconfigure::{apply_change, complete_change, roll_back};
 use crate::server::Server;
@@ -31,7 +31,8 @@ pub(crate) async fn commit(
 ) -> Result<u64> {
     let cluster = &server.gateway.cluster;
     let limit = server.gateway.config.borrow().standalone_timeout();
-    let deadline = Instant::now() + limit.max(cluster.peers.timing().quorum_timeout());
+    let limit = limit.max(cluster.peers.timing().quorum_timeout());
+    let deadline = &cluster.peers.deadline(limit, cluster.groups.voters());
     loop {
         let change = change()?;
         let base_version = change.base_version;
@@ -142,7 +143,7 @@ async fn confirm(server: &Server, settings: &ClusterSettings, failed: &BTreeSet<
     let mut backoff = cluster.peers.background_backoff();
     // The topology of a new leader can be older than the values that its predecessor has proposed.
     let are_current = async || {
-        let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
+        let deadline = &cluster.proposer.quorum_deadline();
         Box::pin(cluster.proposer.catch_up_on_records(deadline)).await
             && cluster.view.topology().settings().version() == settings.version()
     };

@@ -79,6 +79,10 @@ impl Host for Server {
         self.gateway.refresh_owned_slots();
     }
 
+    fn sleep(&self, duration: Duration) {
+        self.gateway.instruments.process().sleep(duration);
+    }
+
     fn record_latency(&self, event: &'static str, duration: Duration) {
         self.gateway.instruments.record_latency(event, duration);
     }

@@ -47,6 +47,9 @@ pub trait Host {
     /// The set of slots served here has changed; see [`quoris_shard_api::Leadership::serves`].
     fn on_ownership_change(&self);
 
+    /// Blocks the node thread.
+    fn sleep(&self, duration: Duration);
+
     /// Records a sample for the latency monitor.
     fn record_latency(&self, event: &'static str, elapsed: Duration);
 }

@@ -298,7 +298,7 @@ impl Speculator {
                 return (reservation, term);
             } else {
                 let limit = self.cluster.peers.timing().leaderless_timeout();
-                match timeout(limit, group.renew_lease()).await {
+                match group.deadline(limit).run(group.renew_lease()).await {
                     Ok(Ok(())) => confirmed_tag = Some(reservation.tag),
                     _ => self.sequencer.reject_reservation(),
                 }

@@ -30,6 +30,8 @@ pub struct NodeHealth {
     pub topology: GroupHealth,
     /// The peers to which this node cannot open a bus connection.
     pub unreachable: Vec<UnreachablePeer>,
+    /// The peers that report a slow command, by ID.
+    pub busy: BTreeMap<String, BusyPeer>,
     /// The command at which the node has stopped in safe mode.
     pub poison: Option<PoisonCommand>,
     /// Whether the node takes part in a disaster recovery that has not been completed.
@@ -73,6 +75,14 @@ impl NodeHealth {
     pub fn fault(&self) -> Option<&str> {
         self.shard.fault.as_deref().or(self.topology.fault.as_deref())
     }
+}
+
+/// A node whose thread is executing a slow command, and answers nobody meanwhile.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BusyPeer {
+    /// For example "entry 7 (SUNIONSTORE)".
+    pub work: String,
+    pub seconds: u64,
 }
 
 /// The cross-slot requests in one database that one colocation rule would allow.

@@ -96,8 +96,8 @@ const DIRECTIVES: &[Directive] = &[
         "engine-stall-timeout",
         (100, 600_000),
         5000,
-        "Maximum time in milliseconds that one command may block the node thread before the \
-         node gives up leadership.",
+        "Time in milliseconds after which a node counts as failed if a read blocks it, or if it \
+         is that much slower than the other replicas in applying a write.",
     ),
     integer(
         "verify-period",

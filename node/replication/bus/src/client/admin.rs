@@ -1,6 +1,7 @@
 //! Client for the admin service of the cluster bus.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_proto::admin as wire;
@@ -56,6 +57,14 @@ impl Peers {
         };
         self.admin_client(target)?.announce(request).await.map_err(|status| rpc_error(&status))?;
         Ok(())
+    }
+
+    /// Records that this node has been busy for `duration`. Returns the report for the other nodes.
+    pub fn record_busy(&self, duration: Duration, description: &str) -> BusyReport {
+        let (from, busy_ms) = (self.local_id(), duration.as_millis() as u64);
+        self.liveness().record(from, duration, description.to_owned());
+        let report = wire::BusyReport { from, busy_ms, description: description.to_owned() };
+        BusyReport { peers: self.clone(), report }
     }
 
     /// Checks that `target` is reachable.
@@ -130,6 +139,22 @@ impl Peers {
         let wire::FetchTopologyReply { index, topology, leader } =
             reply.map_err(|status| rpc_error(&status))?.into_inner();
         Ok(TopologyCopy { index: LogIndex(index), topology, leader })
+    }
+}
+
+/// Says that this node is busy.
+#[derive(Clone)]
+pub struct BusyReport {
+    peers: Peers,
+    report: wire::BusyReport,
+}
+
+impl BusyReport {
+    /// Returns the index of the last entry with commands that `target` has applied in its shard, or
+    /// `None` if the call fails.
+    pub async fn send(self, target: RaftId) -> Option<LogIndex> {
+        let reply = self.peers.admin_client(target).ok()?.report_busy(self.report).await.ok()?;
+        Some(LogIndex(reply.into_inner().applied))
     }
 }
 

@@ -4,17 +4,17 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hyper::client::conn::http2::{Builder, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use quoris_env::Transport;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::body::Body;
 
 use super::peers::{CONNECTION_WINDOW, STREAM_WINDOW, TrafficClass};
+use crate::liveness::KeepaliveTimer;
 use crate::multiplexer::{Preface, SHARED_WINDOW};
 use crate::timing::Timing;
 use crate::tls::{BusStream, BusTls, CloseSignal, Credential};
@@ -38,6 +38,7 @@ pub(crate) trait Dial: Send + Sync {
         address: &'a str,
         class: TrafficClass,
         credential: Option<&'a Credential>,
+        timer: KeepaliveTimer,
     ) -> BoxFuture<'a, io::Result<Dialed>>;
 
     /// Opens a shared connection. Returns `None` if the server does not accept `preface`.
@@ -46,10 +47,14 @@ pub(crate) trait Dial: Send + Sync {
         address: &'a str,
         credential: &'a Credential,
         preface: Preface,
+        timer: KeepaliveTimer,
     ) -> BoxFuture<'a, io::Result<Option<Dialed>>>;
 
     /// Opens a TCP connection and closes it again.
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>>;
+
+    /// Returns a dialer whose handshakes do not wait for those of this one, which may be stalled.
+    fn for_other_thread(&self) -> Arc<dyn Dial>;
 }
 
 pub(super) struct Dialer<T> {
@@ -69,7 +74,7 @@ impl<T: Transport> Dialer<T> {
         // Name resolution can take much longer than a TCP handshake.
         let (is_hostname, timing) = (address.parse::<SocketAddr>().is_err(), self.timing);
         let limit = if is_hostname { timing.handshake_timeout() } else { timing.connect_timeout() };
-        with_timeout(limit, self.transport.connect(address)).await
+        timeout(limit, self.transport.connect(address)).await?
     }
 
     /// Opens a TCP connection and performs the TLS handshake, if encryption is enabled.
@@ -78,13 +83,13 @@ impl<T: Transport> Dialer<T> {
         address: &str,
         class: TrafficClass,
         credential: Option<&Credential>,
+        timer: &KeepaliveTimer,
     ) -> io::Result<BusStream<T::Stream>> {
         let (timing, stream) = (self.timing, self.connect_tcp(address).await?);
         let permit = self.handshakes[class as usize].acquire().await.map_err(io::Error::other)?;
-        let mut handshake = pin!(with_timeout(
-            timing.handshake_timeout(),
-            self.tls.connect(stream, address, credential)
-        ));
+        let deadline = timer.deadline(timing.handshake_timeout());
+        let mut handshake =
+            pin!(async { deadline.run(self.tls.connect(stream, address, credential)).await? });
         // A frozen peer accepts TCP connections but never replies. Its handshake continues without
         // the permit, so that it does not keep this node from reaching healthy peers.
         let result_with_permit = timeout(timing.handshake_slot_timeout(), &mut handshake).await;
@@ -102,6 +107,7 @@ impl<T: Transport> Dialer<T> {
         stream: BusStream<T::Stream>,
         class: TrafficClass,
         window: u32,
+        timer: KeepaliveTimer,
     ) -> io::Result<Dialed> {
         let keepalive = if class == TrafficClass::Control {
             self.timing.control_keepalive()
@@ -115,7 +121,7 @@ impl<T: Transport> Dialer<T> {
         // once half of it has been used.
         let stream_window = STREAM_WINDOW * if class == TrafficClass::Forwarding { 2 } else { 1 };
         let http2 = Builder::new(TokioExecutor::new())
-            .timer(TokioTimer::new())
+            .timer(timer)
             .keep_alive_interval(interval)
             .keep_alive_timeout(keepalive.timeout)
             .initial_stream_window_size(stream_window)
@@ -137,10 +143,11 @@ impl<T: Transport> Dial for Dialer<T> {
         address: &'a str,
         class: TrafficClass,
         credential: Option<&'a Credential>,
+        timer: KeepaliveTimer,
     ) -> BoxFuture<'a, io::Result<Dialed>> {
         Box::pin(async move {
-            let stream = self.connect(address, class, credential).await?;
-            self.start_http2(stream, class, CONNECTION_WINDOW).await
+            let stream = self.connect(address, class, credential, &timer).await?;
+            self.start_http2(stream, class, CONNECTION_WINDOW, timer).await
         })
     }
 
@@ -149,24 +156,23 @@ impl<T: Transport> Dial for Dialer<T> {
         address: &'a str,
         credential: &'a Credential,
         preface: Preface,
+        timer: KeepaliveTimer,
     ) -> BoxFuture<'a, io::Result<Option<Dialed>>> {
         Box::pin(async move {
-            let mut stream = self.connect(address, preface.class, Some(credential)).await?;
-            if !timeout(self.timing.handshake_timeout(), preface.send(&mut stream)).await? {
+            let mut stream = self.connect(address, preface.class, Some(credential), &timer).await?;
+            let deadline = timer.deadline(self.timing.handshake_timeout());
+            if !deadline.run(preface.send(&mut stream)).await? {
                 return Ok(None);
             }
-            self.start_http2(stream, preface.class, SHARED_WINDOW).await.map(Some)
+            self.start_http2(stream, preface.class, SHARED_WINDOW, timer).await.map(Some)
         })
     }
 
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move { self.connect_tcp(address).await.map(drop) })
     }
-}
 
-async fn with_timeout<T>(
-    limit: Duration,
-    future: impl Future<Output = io::Result<T>>,
-) -> io::Result<T> {
-    timeout(limit, future).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    fn for_other_thread(&self) -> Arc<dyn Dial> {
+        Arc::new(Self::new(self.transport.for_other_thread(), self.tls.clone(), self.timing))
+    }
 }

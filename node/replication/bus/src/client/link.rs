@@ -31,6 +31,7 @@ use tonic::codegen::http::{Request, Response};
 
 use super::dial::Dialed;
 use super::peers::{Peers, TrafficClass, origin};
+use crate::liveness::Deadline;
 use crate::multiplexer::{SharedConnection, TARGET_HEADER, relay};
 use crate::server::{CallerId, responder};
 use crate::tls::Credential;
@@ -112,8 +113,8 @@ impl Link {
     }
 
     /// Sends an empty request on the open connection, unless it was opened or probed within
-    /// `interval`, and closes the connection if there is no response of any kind within `time_limit`.
-    pub(super) fn probe(&self, interval: Duration, time_limit: Duration) {
+    /// `interval`, and closes the connection if there is no response of any kind by `deadline`.
+    pub(super) fn probe(&self, interval: Duration, deadline: Deadline) {
         let mut state = self.state();
         let Some(Connection { mut dialed, established_at, .. }) = state.connection.clone() else {
             return;
@@ -125,7 +126,7 @@ impl Link {
         tokio::spawn(async move {
             let mut request = Request::new(Body::empty());
             *request.uri_mut() = origin();
-            if timeout(time_limit, dialed.sender.send_request(request)).await.is_err() {
+            if deadline.run(dialed.sender.send_request(request)).await.is_err() {
                 dialed.close_signal.close();
             }
         });
@@ -221,9 +222,10 @@ impl Link {
             }
             _ => None,
         };
+        let timer = peers.timer_for(self.target);
         let dialed = match &shared {
             Some(shared) => shared.dialed.clone(),
-            None => peers.dialer().dial(address, self.class, credential.as_deref()).await?,
+            None => peers.dialer().dial(address, self.class, credential.as_deref(), timer).await?,
         };
         Ok(Connection { dialed, shared, credential, established_at: Instant::now() })
     }

@@ -1,6 +1,6 @@
 //! The client side of the cluster bus.
 
-mod admin;
+pub(crate) mod admin;
 pub(crate) mod dial;
 mod forwarding;
 mod gateway;

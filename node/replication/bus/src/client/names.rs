@@ -115,6 +115,10 @@ impl<T: Transport> Transport for CachingTransport<T> {
         T::accept(listener).await
     }
 
+    fn for_other_thread(&self) -> Self {
+        Self { transport: self.transport.for_other_thread(), ..self.clone() }
+    }
+
     fn move_to_current_runtime(stream: &mut T::Stream) -> io::Result<()> {
         T::move_to_current_runtime(stream)
     }

@@ -23,6 +23,7 @@ use tonic::codegen::http::Uri;
 use super::dial::{Dial, Dialer};
 use super::link::{Channel, Link};
 use crate::fatal_requests::FatalRequests;
+use crate::liveness::{Deadline, KeepaliveTimer, Liveness};
 use crate::multiplexer::Multiplexer;
 use crate::server::InboundConnections;
 use crate::timing::Timing;
@@ -62,6 +63,9 @@ impl TrafficClass {
 pub trait AddressBook: Send + Sync {
     /// The bus address of `node` as `"host:port"`, if it is known.
     fn bus_address(&self, node: RaftId) -> Option<String>;
+
+    /// The nodes that are not known to be unreachable.
+    fn nodes(&self) -> Vec<RaftId>;
 }
 
 /// Client for calls to the other nodes. Cheap to clone.
@@ -75,6 +79,7 @@ struct Inner {
     me: RaftId,
     inbound: InboundConnections,
     fatal_requests: Arc<FatalRequests>,
+    liveness: Arc<Liveness>,
     tls: BusTls,
     address_book: Arc<dyn AddressBook>,
     /// See [`Peers::at_address`].
@@ -102,6 +107,7 @@ impl Peers {
             me,
             inbound: InboundConnections::default(),
             fatal_requests: Arc::default(),
+            liveness: Arc::new(Liveness::new(me)),
             dialer: Arc::new(Dialer::new(transport, tls.clone(), timing)),
             multiplexer: None,
             tls,
@@ -124,7 +130,8 @@ impl Peers {
     /// Returns a client for the same peers with its own connections, for use in another runtime.
     #[must_use]
     pub fn with_new_connections(&self) -> Self {
-        Self(Arc::new(self.without_connections()))
+        let dialer = self.0.dialer.for_other_thread();
+        Self(Arc::new(Inner { dialer, ..self.without_connections() }))
     }
 
     /// Sends all RPCs to `address` (`"host:port"`) over new connections, which close when the
@@ -151,6 +158,26 @@ impl Peers {
         &self.0.fatal_requests
     }
 
+    /// Shared like [`Peers::fatal_requests`].
+    #[inline]
+    pub fn liveness(&self) -> &Arc<Liveness> {
+        &self.0.liveness
+    }
+
+    /// Starts a wait of at most `limit` for the `awaited` nodes.
+    pub fn deadline(&self, limit: Duration, awaited: impl IntoIterator<Item = RaftId>) -> Deadline {
+        Deadline::new(&self.0.liveness, limit, awaited.into_iter().collect())
+    }
+
+    pub(crate) fn timer_for(&self, peer: RaftId) -> KeepaliveTimer {
+        KeepaliveTimer { liveness: Arc::clone(&self.0.liveness), peer }
+    }
+
+    /// The other nodes that are not known to be unreachable.
+    pub fn nodes(&self) -> impl Iterator<Item = RaftId> {
+        self.0.address_book.nodes().into_iter().filter(|node| *node != self.0.me)
+    }
+
     pub(crate) fn local_id(&self) -> RaftId {
         self.0.me
     }
@@ -173,7 +200,7 @@ impl Peers {
         let interval = if is_suspected { Duration::ZERO } else { timing.pubsub_probe_interval() };
         let links = self.0.links.lock().expect("the mutex is not poisoned");
         if let Some(link) = links.get(&target).and_then(|links| links.get(&TrafficClass::PubSub)) {
-            link.probe(interval, timing.keepalive().timeout);
+            link.probe(interval, self.deadline(timing.keepalive().timeout, [target]));
         }
     }
 
@@ -331,5 +358,9 @@ struct FixedAddress(String);
 impl AddressBook for FixedAddress {
     fn bus_address(&self, _: RaftId) -> Option<String> {
         Some(self.0.clone())
+    }
+
+    fn nodes(&self) -> Vec<RaftId> {
+        Vec::new()
     }
 }

@@ -117,7 +117,9 @@ impl Multiplexer {
                 let (dialer, address) = (Arc::clone(peers.dialer()), address.to_owned());
                 let (credential, preface) =
                     (credential.clone(), Preface::new(class, target, secret));
-                let dial = async move { dialer.dial_shared(&address, &credential, preface).await };
+                let timer = peers.timer_for(target);
+                let dial =
+                    async move { dialer.dial_shared(&address, &credential, preface, timer).await };
                 let Some(accepted) = self.threads[&class].run(dial).await? else { return Ok(None) };
                 let opened =
                     Arc::new(SharedConnection { dialed: accepted, secret: secret.clone() });

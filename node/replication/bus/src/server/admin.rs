@@ -1,9 +1,10 @@
-//! The admin service of the cluster bus: forwarded proposals, leader announcements, pings,
-//! leadership transfer requests and copies of the topology.
+//! The admin service of the cluster bus: forwarded proposals, leader announcements, pings, busy
+//! reports, leadership transfer requests and copies of the topology.
 
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
@@ -15,6 +16,7 @@ use thiserror::Error;
 use tonic::{Request, Response, Status};
 
 use super::admission::Caller;
+use crate::liveness::Liveness;
 
 /// A node's announcement that it has become the leader of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,7 +134,7 @@ impl dyn Admin {
     }
 }
 
-pub(super) struct AdminService(pub(super) SendWrapper<Rc<dyn Admin>>);
+pub(super) struct AdminService(pub(super) SendWrapper<Rc<dyn Admin>>, pub(super) Arc<Liveness>);
 
 #[tonic::async_trait]
 impl Service for AdminService {
@@ -155,6 +157,15 @@ impl Service for AdminService {
         self.0.check_cluster_id(&cluster_id)?;
         self.0.announce(Announcement { shard: GroupId(shard), leader, term: Term(term) });
         Ok(Response::new(wire::AnnounceReply {}))
+    }
+
+    async fn report_busy(
+        &self,
+        request: Request<wire::BusyReport>,
+    ) -> Result<Response<wire::BusyReply>, Status> {
+        let wire::BusyReport { from, busy_ms, description } = request.into_inner();
+        self.1.record(from, Duration::from_millis(busy_ms), description);
+        Ok(Response::new(wire::BusyReply { applied: self.1.activity().applied().0 }))
     }
 
     async fn ping(

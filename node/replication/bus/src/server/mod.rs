@@ -136,7 +136,7 @@ impl<G: RaftHandler> Bus<G> {
             let server = GatewayServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
             InterceptedService::new(server, authenticator.clone())
         });
-        let admin = AdminServer::new(admin::AdminService(admin))
+        let admin = AdminServer::new(admin::AdminService(admin, self.peers.liveness().clone()))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let shutdown_signal = SendWrapper::new(async move {

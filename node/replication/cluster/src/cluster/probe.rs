@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quoris_bus::AddressBook as _;
 use quoris_consensus::GroupHandle;
-use quoris_topology::health::{GroupHealth, NodeHealth, UnreachablePeer};
+use quoris_topology::health::{BusyPeer, GroupHealth, NodeHealth, UnreachablePeer};
 use quoris_topology::{Node, NodeId};
 use quoris_types::RaftId;
 use tokio::time::timeout;
@@ -66,7 +66,13 @@ impl Cluster {
             probe(self.groups.topology_group()),
             self.probe_peers()
         );
-        let mut health = NodeHealth { unreachable, ..self.raft_health() };
+        let busy_peer = |node: NodeId| {
+            let pause = self.peers.liveness().current_pause(node.raft_id())?;
+            let seconds = pause.duration().as_secs();
+            Some((node.to_string(), BusyPeer { work: pause.description, seconds }))
+        };
+        let busy = self.view.peer_ids().into_iter().filter_map(busy_peer).collect();
+        let mut health = NodeHealth { unreachable, busy, ..self.raft_health() };
         (health.shard.probe, health.topology.probe) = (shard, topology);
         health
     }

@@ -27,7 +27,7 @@ use quoris_topology::recovery::Fence;
 use quoris_topology::{Address, JobId, NodeId, ShardId, Term, Topology};
 use quoris_types::{LogIndex, RaftId};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use self::discovery::Discovery;
 pub(crate) use self::discovery::contact_seeds;
@@ -193,7 +193,9 @@ pub(crate) async fn ping(gossip: Rc<Gossip>, node: NodeId) {
     let is_reported = gossip.state.reported_unreachable.borrow_mut().remove(&node);
     match result {
         Ok(payload) => {
-            gossip.state.limits.record_round_trip(started_at.elapsed());
+            if !gossip.peers.liveness().has_paused_since(started_at, |it| it == node.raft_id()) {
+                gossip.state.limits.record_round_trip(started_at.elapsed());
+            }
             let offset = gossip.apply_gossip(node, payload, true);
             gossip.monitor.detector_mut().on_pong(node, offset, now);
         }
@@ -372,7 +374,8 @@ impl Gossip {
         let payload = PingPayload { prepare_version, ..status }.encode();
         let cluster_id = self.view.cluster_id();
         let reply = self.peers.exchange_status(self.view.raft_id(), node, &cluster_id, payload);
-        let reply = timeout(self.peers.timing().rpc_timeout(), reply).await??;
+        let reply =
+            self.peers.deadline(self.peers.timing().rpc_timeout(), [node]).run(reply).await??;
         let payload: Option<PingPayload> = serde_json::from_slice(&reply).ok();
         if let Some(payload) = &payload {
             self.on_reply_addresses(node, &payload.address, &payload.discovery);

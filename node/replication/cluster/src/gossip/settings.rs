@@ -47,7 +47,8 @@ impl Gossip {
                     Liveness::Failed => false,
                 }
         };
-        while started_at.elapsed() < timing.quorum_timeout() {
+        let deadline = self.peers.deadline(timing.quorum_timeout(), self.peers.nodes());
+        while !deadline.has_passed() {
             let topology = self.view.topology();
             let awaited: Vec<_> = topology.nodes().map(|node| node.id).filter(is_awaited).collect();
             if awaited.is_empty() {
@@ -55,7 +56,7 @@ impl Gossip {
             }
             let peers = awaited.into_iter().filter(|node| *node != self.view.local_id());
             peers.for_each(|node| self.spawn_ping(node));
-            sleep(POLL_INTERVAL_MIN + started_at.elapsed() / 8).await;
+            sleep(POLL_INTERVAL_MIN + started_at.elapsed().min(timing.rpc_timeout()) / 8).await;
         }
     }
 }

@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     async fn check_nodes(&self) -> Result<Upgrade, FinalizeObstacle> {
-        let deadline = Instant::now() + self.peers.timing().quorum_timeout();
+        let deadline = &self.proposer.quorum_deadline();
         let is_formed = |_: &Topology| self.view.is_formed();
         let has_quorum = self.proposer.catch_up(deadline).await
             && self.proposer.wait_for_topology(is_formed).await.is_ok();

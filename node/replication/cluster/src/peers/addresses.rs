@@ -175,6 +175,11 @@ impl AddressBook for Addresses {
     fn bus_address(&self, node: RaftId) -> Option<String> {
         self.lock_entries().get(&node)?.current().cloned()
     }
+
+    fn nodes(&self) -> Vec<RaftId> {
+        let nodes: Vec<_> = self.lock_entries().keys().copied().collect();
+        nodes.into_iter().filter(|node| self.is_reachable(*node) != Some(false)).collect()
+    }
 }
 
 /// `None` if the node does not know its host.

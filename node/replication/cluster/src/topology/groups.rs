@@ -1,6 +1,7 @@
 //! The two Raft groups that every node is a member of.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 use quoris_bus::Timing;
 use quoris_consensus::{GroupEnv, GroupHandle};
@@ -42,6 +43,11 @@ impl Groups {
     /// The shard's group and the topology group, in that order, if they are running.
     pub(crate) fn both(&self) -> impl Iterator<Item = GroupHandle> + use<> {
         self.shard_group().into_iter().chain(self.topology_group())
+    }
+
+    /// The voters of both groups.
+    pub fn voters(&self) -> BTreeSet<RaftId> {
+        self.both().flat_map(|group| group.watch().borrow().voters.clone()).collect()
     }
 
     pub(crate) fn set_running(&self, running: Running) {

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use quoris_backoff::Backoff;
-use quoris_bus::{Peers, ProposeError};
+use quoris_bus::{Deadline, Peers, ProposeError};
 use quoris_consensus::{Proposal, Stamp};
 use quoris_env::Clock;
 use quoris_topology::{Change, ChangeOutcome, SettingsChange, Topology};
 use quoris_types::colocation::Scope;
 use quoris_types::{GroupId, LogIndex, RaftId, ReplyCode};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::sleep;
 
 use crate::topology::groups::Groups;
 use crate::topology::state_machine::PendingProposals;
@@ -107,13 +107,18 @@ impl Proposer {
         applied.map(|position| position.index).unwrap_or_default().max(self.view.polled_index())
     }
 
+    /// Starts a wait of at most the quorum timeout for this node's two groups.
+    pub fn quorum_deadline(&self) -> Deadline {
+        self.peers.deadline(self.peers.timing().quorum_timeout(), self.groups.voters())
+    }
+
     /// Starts to add or remove a colocation rule, and waits until the local topology shows that.
     ///
     /// # Errors
     /// Returns the topology's rejection, or that its group has no quorum.
     pub async fn colocate(&self, scope: Scope, is_enabled: bool) -> Result<(), CommitError> {
         self.commit_change(&Change::Colocate { scope, is_enabled }).await?;
-        let deadline = Instant::now() + self.peers.timing().quorum_timeout();
+        let deadline = &self.quorum_deadline();
         self.catch_up_on_records(deadline).await.then_some(()).ok_or(CommitError::Unavailable)
     }
 
@@ -123,9 +128,7 @@ impl Proposer {
     /// See [`CommitError`].
     pub async fn commit_change(&self, change: &Change) -> Result<(), CommitError> {
         let commit = self.commit_while(change, self.peers.retry_backoff(), || true);
-        timeout(self.peers.timing().quorum_timeout(), commit)
-            .await
-            .unwrap_or(Err(CommitError::Unavailable))
+        self.quorum_deadline().run(commit).await.unwrap_or(Err(CommitError::Unavailable))
     }
 
     /// Commits a change of the settings, retrying until `deadline`, and returns a version that
@@ -136,16 +139,16 @@ impl Proposer {
     pub async fn commit_settings(
         &self,
         change: SettingsChange,
-        deadline: Instant,
+        deadline: &Deadline,
     ) -> Result<u64, ProposeError> {
         let (change, mut backoff) = (Change::SetSettings(change), self.peers.retry_backoff());
         let mut error = ProposeError::NotAppended { leader: None };
-        while let Some(group) = self.groups.topology_group().filter(|_| Instant::now() < deadline) {
+        while let Some(group) = self.groups.topology_group().filter(|_| !deadline.has_passed()) {
             let mut raft_state = group.watch();
             let term = raft_state.borrow().term;
             let result = tokio::select! {
                 biased;
-                result = timeout_at(deadline, self.propose_for_reply(&change)) => result.ok(),
+                result = deadline.run(self.propose_for_reply(&change)) => result.ok(),
                 // A hung leader is replaced long before the proposal times out.
                 Ok(_) = raft_state.wait_for(|state| state.term > term) => None,
             };
@@ -170,9 +173,7 @@ impl Proposer {
             // The sender lives as long as this node.
             while !condition(&self.view.topology()) && changes.changed().await.is_ok() {}
         };
-        timeout(self.peers.timing().quorum_timeout(), applied)
-            .await
-            .map_err(|_| CommitError::Unavailable)
+        self.quorum_deadline().run(applied).await.map_err(|_| CommitError::Unavailable)
     }
 
     /// Proposes an encoded change on the topology group's leader, which must be this node, and
@@ -224,7 +225,7 @@ impl Proposer {
     ///
     /// A request that would change nothing according to the local topology must call this before
     /// it is acknowledged, because the local topology may be stale.
-    pub async fn catch_up_on_records(&self, deadline: Instant) -> bool {
+    pub async fn catch_up_on_records(&self, deadline: &Deadline) -> bool {
         let mut changes = self.view.changes();
         let catch_up = async {
             let leader = self.committed_versions().await;
@@ -237,23 +238,23 @@ impl Proposer {
             };
             changes.wait_for(is_current).await.is_ok()
         };
-        self.view.is_single_node() || timeout_at(deadline, catch_up).await == Ok(true)
+        self.view.is_single_node() || deadline.run(catch_up).await.unwrap_or(false)
     }
 
     /// Like [`Proposer::catch_up_on_records`], for all changes of the topology.
-    pub async fn catch_up(&self, deadline: Instant) -> bool {
+    pub async fn catch_up(&self, deadline: &Deadline) -> bool {
         let catch_up = async {
             let index = self.committed_versions().await.index;
             while self.local_index().0 < index {
                 sleep(APPLY_POLL_INTERVAL).await;
             }
         };
-        self.view.is_single_node() || timeout_at(deadline, catch_up).await.is_ok()
+        self.view.is_single_node() || deadline.run(catch_up).await.is_ok()
     }
 
     /// Returns whether the topology group commits a change without effect within the quorum timeout.
     pub async fn confirm_quorum(&self) -> bool {
-        timeout(self.peers.timing().quorum_timeout(), self.committed_versions()).await.is_ok()
+        self.quorum_deadline().run(self.committed_versions()).await.is_ok()
     }
 
     /// Commits a change without effect, and returns the leader's versions after it.
@@ -288,16 +289,16 @@ impl Proposer {
         let Some(leader) = leader else {
             return Err(ProposeError::NotAppended { leader: None });
         };
-        let time_limit = self.peers.timing().quorum_timeout();
+        let deadline = self.quorum_deadline();
         let result = if leader == self.view.raft_id() {
             // The first leader must commit the plan first, or the change would be rejected.
             if !self.view.is_formed() && !matches!(change, Change::Form(_)) {
                 return Err(ProposeError::NotAppended { leader: None });
             }
-            timeout(time_limit, self.propose_local(payload)).await
+            deadline.run(self.propose_local(payload)).await
         } else {
             let (cluster_id, group) = (self.view.cluster_id(), GroupId::topology());
-            timeout(time_limit, self.peers.propose(leader, &cluster_id, &group, payload)).await
+            deadline.run(self.peers.propose(leader, &cluster_id, &group, payload)).await
         };
         result.unwrap_or(Err(ProposeError::Unknown))
     }

@@ -42,18 +42,18 @@ struct Inner {
 
 /// The voters of the node's shard.
 #[derive(Clone, Debug, Default)]
-struct Voters {
+pub(crate) struct Voters {
     ids: BTreeSet<RaftId>,
     /// A route from this node.
     route: wire::Route,
 }
 
 impl Voters {
-    fn others(&self) -> impl Iterator<Item = RaftId> {
+    pub(crate) fn others(&self) -> impl Iterator<Item = RaftId> {
         self.ids.iter().copied().filter(|voter| *voter != self.route.from)
     }
 
-    fn is_quorum(&self, count: usize) -> bool {
+    pub(crate) fn is_quorum(&self, count: usize) -> bool {
         count > self.ids.len() / 2
     }
 }
@@ -80,6 +80,10 @@ impl DiskHealth {
     /// Whether a leader must end its term even if that interrupts writes.
     pub(crate) fn must_resign(&self) -> bool {
         self.is_hung() && self.is_stalled()
+    }
+
+    pub(crate) fn voters(&self) -> Voters {
+        self.0.voters.borrow().clone()
     }
 
     /// Follows the shard's voters until its group stops.
@@ -126,7 +130,7 @@ impl DiskHealth {
     }
 
     async fn are_peers_faster(&self, peers: &Peers) -> bool {
-        let (voters, stall) = (self.0.voters.borrow().clone(), self.0.monitor.stall());
+        let (voters, stall) = (self.voters(), self.0.monitor.stall());
         let probes =
             voters.others().map(|to| probe(peers, wire::Route { to, ..voters.route.clone() }));
         let latencies: Vec<_> = join_all(probes).await.into_iter().flatten().collect();

@@ -48,7 +48,8 @@ impl GroupHandle {
     /// Whether this node leads and a quorum has acknowledged it within the election timeout.
     pub fn has_quorum(&self) -> bool {
         let acked = self.0.raft.metrics().borrow_watched().last_quorum_acked;
-        let is_recent = acked.is_some_and(|acked| acked.elapsed() < self.0.timing.election_max);
+        let is_recent =
+            acked.is_some_and(|at| !self.has_timed_out(at.elapsed(), self.0.timing.election_max));
         self.is_leader() && (is_recent || !self.has_other_voters())
     }
 
@@ -58,7 +59,11 @@ impl GroupHandle {
         let age_max = age_max.max(self.0.timing.heartbeat * 2);
         let voters = self.0.raft_state.borrow().voters.clone();
         let followers = voters.into_iter().filter(|voter| *voter != self.0.me);
-        followers.filter(|follower| self.has_acknowledged_within(*follower, age_max)).count()
+        let is_responsive = |follower: &RaftId| {
+            let age_max = self.0.peers.liveness().extend(age_max, |it| it == *follower);
+            self.has_acknowledged_within(*follower, age_max)
+        };
+        followers.filter(is_responsive).count()
     }
 
     /// This node if it leads, otherwise the leader that it has heard from recently.
@@ -77,7 +82,7 @@ impl GroupHandle {
         } else {
             timing.learner_contact_timeout()
         };
-        self.last_leader_contact().is_some_and(|contact_at| contact_at.elapsed() < time_limit)
+        self.last_leader_contact().is_some_and(|at| !self.has_timed_out(at.elapsed(), time_limit))
     }
 
     /// Whether this node may have yet to apply entries that were committed before it started or

@@ -185,7 +185,9 @@ impl GroupHandle {
             |node: &RaftId| *node == self.0.me || (is_responsive(node) && is_caught_up(node));
         let is_lost = |node: &RaftId| {
             let since_last_ack = since_last_ack(node).unwrap_or_else(|| leader_since.elapsed());
-            *node != self.0.me && since_last_ack > self.0.timing.voter_replacement_timeout()
+            let limit = self.0.timing.voter_replacement_timeout();
+            *node != self.0.me
+                && self.0.peers.liveness().has_timed_out(since_last_ack, limit, |it| it == *node)
         };
         let members = || membership.nodes().map(|(node, _)| *node);
         MembershipView {

@@ -75,6 +75,7 @@ struct Inner {
     followers: Followers,
     scope: RngScope,
     stall_heartbeats: crate::leadership::watchdog::StallHeartbeats,
+    peers: quoris_bus::Peers,
     election_gate: ElectionGate,
     integrity: Arc<Integrity>,
     proposals: mpsc::UnboundedSender<proposer::QueuedProposal>,
@@ -328,12 +329,34 @@ impl GroupHandle {
     /// that arrived before the call may be answered from the applied state.
     ///
     /// # Errors
-    /// [`NotLeader`] if this node is not the leader or no quorum confirms it in time.
+    /// [`NotLeader`] if this node is not the leader or no quorum confirms it in time. It keeps
+    /// trying while voters are busy.
     pub async fn renew_lease(&self) -> Result<(), NotLeader> {
         if self.can_read(Instant::now()) && self.linearize(ReadPolicy::LeaseRead).await.is_ok() {
             return Ok(());
         }
-        self.linearize(ReadPolicy::ReadIndex).await
+        loop {
+            let started_at = Instant::now();
+            let result = self.linearize(ReadPolicy::ReadIndex).await;
+            let is_voter = |node| self.0.raft_state.borrow().voters.contains(&node);
+            if result.is_ok()
+                || !self.is_leader()
+                || !self.0.peers.liveness().has_paused_since(started_at, is_voter)
+            {
+                return result;
+            }
+        }
+    }
+
+    /// Starts a wait of at most `limit` for the group's voters.
+    pub fn deadline(&self, limit: std::time::Duration) -> quoris_bus::Deadline {
+        self.0.peers.deadline(limit, self.0.raft_state.borrow().voters.iter().copied())
+    }
+
+    /// Whether a wait for the group's voters that is `age` old has lasted `limit`.
+    pub fn has_timed_out(&self, age: std::time::Duration, limit: std::time::Duration) -> bool {
+        let is_voter = |node| self.0.raft_state.borrow().voters.contains(&node);
+        self.0.peers.liveness().has_timed_out(age, limit, is_voter)
     }
 
     /// Returns the current Raft state and log positions.

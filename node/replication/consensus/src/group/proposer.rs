@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResult;
 use openraft::{Instant as _, LinearizerOption};
-use quoris_bus::Timing;
+use quoris_bus::{Liveness, Timing};
 use quoris_types::{RaftId, Term};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -51,6 +52,7 @@ pub(super) struct Proposer {
     pub(super) store: LogStore,
     pub(super) disk_health: DiskHealth,
     pub(super) transfer: Arc<LeaderTransfer>,
+    pub(super) liveness: Arc<Liveness>,
     /// Hands the tags of committed proposals to the state machine.
     pub(super) tags: CommittedTags,
     pub(super) on_outcome: OutcomeCallback,
@@ -75,12 +77,8 @@ impl Proposer {
             if is_large || !self.has_recent_quorum() {
                 let processing_time =
                     Duration::from_secs_f64(previous_bytes as f64 / FOLLOWER_BYTES_PER_SECOND);
-                self.wait_for_lease(
-                    queued_at
-                        + self.timing.election_max * QUORUM_WAIT_ELECTION_TIMEOUTS
-                        + processing_time,
-                )
-                .await;
+                let limit = self.timing.election_max * QUORUM_WAIT_ELECTION_TIMEOUTS;
+                self.wait_for_lease(queued_at, limit + processing_time).await;
             }
             previous_bytes = payload.len();
             let responder: ProposalResponder<ClientWriteResult<TypeConfig>> =
@@ -108,22 +106,28 @@ impl Proposer {
             || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < lease)
     }
 
-    /// Tries to renew openraft's lease until `deadline`. openraft rejects writes without a lease,
+    /// Tries to renew openraft's lease for up to `limit`. openraft rejects writes without a lease,
     /// and a follower that is briefly blocked on its disk should not cause client errors. The
     /// result is ignored, because the write itself fails if leadership is lost. Without a quorum,
     /// later proposals queue behind this one, but each only until its own deadline.
-    async fn wait_for_lease(&self, deadline: Instant) {
+    async fn wait_for_lease(&self, queued_at: Instant, limit: Duration) {
+        let remaining = || {
+            let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+            let is_voter = |node| membership.voter_ids().any(|voter| voter == node);
+            self.liveness.extend(limit, is_voter).saturating_sub(queued_at.elapsed()).min(limit)
+        };
         loop {
             let requested_at = Instant::now();
             let option = LinearizerOption::new(Some(Duration::ZERO), true);
-            let option = option.with_wait_timeout(deadline.saturating_duration_since(requested_at));
-            let is_confirmed = self.raft.get_read_linearizer(option).await.is_ok();
-            // A lease starts when the request is sent, so it may have expired by the time of a late
-            // reply.
-            if !is_confirmed
-                || requested_at.elapsed() < self.timing.election_max / 2
-                || Instant::now() >= deadline
-            {
+            let result = self.raft.get_read_linearizer(option.with_wait_timeout(remaining())).await;
+            let is_done = match result {
+                // A lease starts when the request is sent, so it may have expired by the time of a
+                // late reply.
+                Ok(_) => requested_at.elapsed() < self.timing.election_max / 2,
+                Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => false,
+                Err(_) => true,
+            };
+            if is_done || remaining().is_zero() {
                 return;
             }
         }

@@ -229,7 +229,8 @@ impl GroupHandle {
                 options.group
             )));
         };
-        let stall_heartbeats = StallHeartbeats::register(env.watchdog.clone(), options.route());
+        let stall_heartbeats =
+            StallHeartbeats::register(env.watchdog.clone(), options.route(), is_shard);
         if is_quarantined {
             // The leases that this node may have granted before it restarted must expire first.
             let (raft, election_gate) = (raft.clone(), election_gate.clone());
@@ -284,16 +285,18 @@ impl GroupHandle {
             leader_contact: leader_contact.clone(),
             election_gate: election_gate.clone(),
         };
-        tokio::spawn(env.scope.run(leader_probe.run(raft_state.clone())));
+        // As local tasks, these two stop in a simulated stall, as they do in a real one.
+        tokio::task::spawn_local(env.scope.run(leader_probe.run(raft_state.clone())));
         let timers = Timers {
             me: options.raft_id,
             raft: raft.clone(),
             lease: lease.clone(),
             timing: options.timing,
             leader_contact: leader_contact.clone(),
+            liveness: Arc::clone(env.peers.liveness()),
             stall_heartbeats: stall_heartbeats.clone(),
         };
-        tokio::spawn(env.scope.run(timers.run(raft_state.clone())));
+        tokio::task::spawn_local(env.scope.run(timers.run(raft_state.clone())));
         if longest_lease > timeout {
             tokio::spawn(election::record_shorter_promise(
                 vote_store,
@@ -312,6 +315,7 @@ impl GroupHandle {
             store: store.clone(),
             disk_health: env.disk_health.clone(),
             transfer: Arc::clone(&transfer),
+            liveness: Arc::clone(env.peers.liveness()),
             tags,
             on_outcome,
         };
@@ -335,6 +339,7 @@ impl GroupHandle {
             followers,
             scope: env.scope.clone(),
             stall_heartbeats,
+            peers: env.peers.clone(),
             election_gate,
             integrity,
             proposals,

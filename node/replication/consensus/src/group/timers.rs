@@ -6,13 +6,14 @@
 //! The heartbeat interval follows the voter with the shortest election timeout. Otherwise that
 //! voter would time out between two heartbeats, and the lease that it grants would keep lapsing.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use quoris_bus::Timing;
+use quoris_bus::{Liveness, Timing};
 use quoris_env::next_tick;
 use quoris_types::RaftId;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::leadership::leader_contact::LeaderContact;
 use crate::leadership::lease::Lease;
@@ -26,6 +27,7 @@ pub(super) struct Timers {
     pub(super) lease: Lease,
     pub(super) timing: Timing,
     pub(super) leader_contact: LeaderContact,
+    pub(super) liveness: Arc<Liveness>,
     pub(super) stall_heartbeats: StallHeartbeats,
 }
 
@@ -74,8 +76,10 @@ impl Timers {
         let is_voter = state.voters.contains(&self.me);
         let silence_max =
             if is_voter { election_min } else { self.timing.learner_contact_timeout() };
-        let has_contact =
-            || self.leader_contact.last().is_some_and(|at| at.elapsed() < silence_max);
+        // A busy leader's watchdog sends heartbeats, so only this node's own pauses are excused.
+        let is_recent =
+            |at: Instant| !self.liveness.has_timed_out(at.elapsed(), silence_max, |_| false);
+        let has_contact = || self.leader_contact.last().is_some_and(is_recent);
         let mut is_ticking = state.leader.is_none() || self.leader_contact.last().is_none();
         loop {
             self.raft.runtime_config().tick(is_ticking);

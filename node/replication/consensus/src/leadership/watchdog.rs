@@ -1,29 +1,30 @@
-//! Keeps a leader's heartbeats going while the node thread is stalled.
+//! The watchdog thread, which acts for a node whose thread is stalled.
 //!
-//! One command, such as `KEYS *` on millions of keys or a long script, can block the node thread
-//! for a second, and the followers would conclude that the leader has failed. A watchdog thread
-//! therefore checks once per heartbeat interval that the node thread has sent its heartbeats, and
-//! otherwise sends them over its own connections. They carry the leader's vote, but no entries and
-//! no commit index. This is always safe: a heartbeat only postpones elections, it does not extend
-//! the leader's lease because the replies are ignored, and followers reject one from an earlier
-//! term. The watchdog gives up once a stall exceeds `stall_max`, so a hung node loses its
-//! leadership. It gives up earlier if the [disk is hung](crate::disk::health), which it checks too.
+//! It checks once per heartbeat interval that a leader's node thread has sent its heartbeats, and
+//! otherwise sends them over its own connections. This is always safe: a heartbeat only postpones
+//! elections, it does not extend the leader's lease because the replies are ignored, and followers
+//! reject one from an earlier term. It names the entry that the leader is applying, so that the
+//! followers apply it at the same time.
 //!
-//! The thread also [reports the forwarded request](quoris_bus::FatalRequests) that causes a stall.
-//! It starts when this node first leads other voters, could be replaced by them, or serves a gateway.
+//! The heartbeats continue for `stall_max`, and beyond that while the thread reports the node as
+//! [busy](super::busy). They stop earlier if the [disk is hung](crate::disk::health), which it checks
+//! too. It also [reports the forwarded request](quoris_bus::FatalRequests) that causes a stall.
+//!
+//! The thread starts when it is first needed for any of this.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quoris_bus::{Peers, TrafficClass};
+use quoris_bus::{AppliedEntry, Liveness, Peers, TrafficClass};
 use quoris_env::{ThreadSpawner, next_tick};
 use quoris_proto::raft as wire;
 use quoris_types::{RaftId, Term};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
+use super::busy::{self, Probe};
 use crate::disk::health::DiskHealth;
 use crate::types::raft_state::RaftState;
 
@@ -38,6 +39,7 @@ pub struct StallWatchdog(Arc<Shared>);
 struct Shared {
     stall_max_ms: AtomicU64,
     disk_health: DiskHealth,
+    probe: Probe,
     groups: Mutex<BTreeMap<String, WatchedGroup>>,
     /// Signaled when the node thread sends heartbeats at a new interval, or after a time without.
     is_needed: Notify,
@@ -45,6 +47,7 @@ struct Shared {
 
 #[derive(Default)]
 struct WatchedGroup {
+    is_shard: bool,
     heartbeats: Vec<Heartbeat>,
     /// The node thread's heartbeat interval. `None` while there are no `heartbeats`.
     interval: Option<Duration>,
@@ -57,6 +60,7 @@ struct WatchedGroup {
 struct Heartbeat {
     vote: wire::Vote,
     route: wire::Route,
+    applying: Option<wire::LogId>,
 }
 
 impl StallWatchdog {
@@ -65,6 +69,7 @@ impl StallWatchdog {
         Self(Arc::new(Shared {
             stall_max_ms: AtomicU64::new(stall_max.as_millis() as u64),
             disk_health,
+            probe: Probe::default(),
             groups: Mutex::default(),
             is_needed: Notify::new(),
         }))
@@ -74,15 +79,18 @@ impl StallWatchdog {
         self.0.stall_max_ms.store(stall_max.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Starts the watchdog thread when it is first needed. Dropping the future stops the thread.
+    /// Starts the watchdog thread when it is first needed. Must be polled on the node thread.
+    /// Dropping the future stops the thread.
     pub async fn run(self, peers: Peers, spawner: ThreadSpawner) {
         tokio::select! {
             biased;
             () = self.0.is_needed.notified() => {}
             () = peers.fatal_requests().needs_watching() => {}
+            () = peers.liveness().activity().wait_for_work() => {}
             () = self.0.disk_health.wait_until_replaceable() => {}
         }
         let (_stop_guard, stopped) = oneshot::channel::<()>();
+        let shared = Arc::clone(&self.0);
         let task = async move {
             let peers = peers.with_new_connections();
             tokio::select! {
@@ -91,10 +99,11 @@ impl StallWatchdog {
                 () = self.0.watch(peers.clone()) => {}
                 () = peers.fatal_requests().watch(&peers, || self.0.stall_max()) => {}
                 () = self.0.disk_health.watch(&peers) => {}
+                () = self.0.report_busy(&peers) => {}
             }
         };
         match spawner("quoris-watchdog", Box::pin(task)) {
-            Ok(()) => std::future::pending().await,
+            Ok(()) => shared.probe.answer().await,
             Err(error) => tracing::error!(%error, "failed to start the heartbeat watchdog thread"),
         }
     }
@@ -109,9 +118,14 @@ pub(crate) struct StallHeartbeats {
 }
 
 impl StallHeartbeats {
-    pub(crate) fn register(watchdog: Option<StallWatchdog>, route: wire::Route) -> Self {
+    pub(crate) fn register(
+        watchdog: Option<StallWatchdog>,
+        route: wire::Route,
+        is_shard: bool,
+    ) -> Self {
         if let Some(watchdog) = &watchdog {
-            watchdog.0.groups().insert(route.group_id.clone(), WatchedGroup::default());
+            let watched = WatchedGroup { is_shard, ..WatchedGroup::default() };
+            watchdog.0.groups().insert(route.group_id.clone(), watched);
         }
         Self { watchdog, route }
     }
@@ -133,7 +147,7 @@ impl StallHeartbeats {
             // Learners never campaign, and in the topology group most nodes are learners.
             for &to in state.voters.iter().filter(|voter| **voter != self.route.from) {
                 let route = wire::Route { to, ..self.route.clone() };
-                watched.heartbeats.push(Heartbeat { vote, route });
+                watched.heartbeats.push(Heartbeat { vote, route, applying: None });
             }
         }
         watched.interval = watched.interval.filter(|_| !watched.heartbeats.is_empty());
@@ -162,6 +176,10 @@ impl Shared {
         Duration::from_millis(self.stall_max_ms.load(Ordering::Relaxed))
     }
 
+    async fn report_busy(&self, peers: &Peers) {
+        busy::report(peers, &self.probe, &self.disk_health, || self.stall_max()).await
+    }
+
     /// Runs on the watchdog thread.
     async fn watch(&self, peers: Peers) {
         let mut in_flight = BTreeMap::<RaftId, Arc<Semaphore>>::new();
@@ -172,7 +190,7 @@ impl Shared {
                 () = self.is_needed.notified() => {}
                 () = next_tick(interval.unwrap_or_default()), if interval.is_some() => {}
             }
-            for heartbeat in self.overdue_heartbeats() {
+            for heartbeat in self.overdue_heartbeats(peers.liveness()) {
                 let permits = in_flight.entry(heartbeat.route.to);
                 let permits = permits.or_insert_with(|| Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
                 if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
@@ -182,15 +200,23 @@ impl Shared {
         }
     }
 
-    fn overdue_heartbeats(&self) -> Vec<Heartbeat> {
+    fn overdue_heartbeats(&self, liveness: &Liveness) -> Vec<Heartbeat> {
         let stall_max = self.stall_max();
         let (now, mut overdue) = (Instant::now(), Vec::new());
         for watched in self.groups().values_mut() {
             let Some(interval) = watched.interval else { continue };
             let stall = now - *watched.progress_seen_at.get_or_insert(now);
-            if (interval / 2..=stall_max).contains(&stall) && !self.disk_health.must_resign() {
-                overdue.extend_from_slice(&watched.heartbeats);
+            let is_failed = stall > stall_max && liveness.own_pause().is_none();
+            if stall < interval / 2 || is_failed || self.disk_health.must_resign() {
+                continue;
             }
+            let entry = liveness.activity().entry().filter(|_| watched.is_shard);
+            let applying = entry.map(|AppliedEntry { position, .. }| wire::LogId {
+                term: position.term.0,
+                index: position.index.0,
+            });
+            let heartbeats = watched.heartbeats.iter().cloned();
+            overdue.extend(heartbeats.map(|heartbeat| Heartbeat { applying, ..heartbeat }));
         }
         overdue
     }
@@ -203,6 +229,7 @@ async fn send_heartbeat(peers: Peers, heartbeat: Heartbeat, _permit: OwnedSemaph
     let request = wire::AppendRequest {
         route: Some(heartbeat.route),
         vote: Some(heartbeat.vote),
+        applying: heartbeat.applying,
         ..Default::default()
     };
     // The reply is ignored, but the stream must stay open until the follower has read the request.

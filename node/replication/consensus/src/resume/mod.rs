@@ -127,6 +127,8 @@ impl Resumer {
         } else {
             self.timing.learner_contact_timeout()
         };
+        let is_voter = |node| newest.voter_ids().any(|voter| voter == node);
+        let time_limit = self.peers.liveness().extend(time_limit, is_voter);
         self.leader_contact.last().is_some_and(|contact_at| contact_at.elapsed() < time_limit)
     }
 

@@ -78,8 +78,8 @@ impl Raft for RaftService {
             let now = Instant::now();
             let _ = arrival_sender.send(now);
             let request = request?;
-            let is_resume_finished = request.is_resume_finished;
-            let request = decode_append_request(request)?;
+            let (is_resume_finished, applying) = (request.is_resume_finished, request.applying);
+            let mut request = decode_append_request(request)?;
             codec::check_consecutive(request.prev_log_id, request.entries.iter())?;
             if let Some(resumer) = member.resumer.as_ref().filter(|_| is_resume_finished) {
                 resumer.on_finished_leader(Term(request.vote.leader_id.term));
@@ -99,6 +99,8 @@ impl Raft for RaftService {
                 member.apply_backlog.observe_commit(LogIndex(commit.index), now, has_applied);
             }
             member.integrity.observe_commit(request.vote, request.leader_commit);
+            // openraft commits no further than the entries that it has accepted from this leader.
+            request.leader_commit = request.leader_commit.or(applying.map(codec::log_id_from_wire));
             let entries = request.entries.iter().map(|entry| entry.log_id);
             check_applied_not_superseded(
                 &member,

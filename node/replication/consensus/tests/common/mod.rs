@@ -218,6 +218,10 @@ impl AddressBook for TestAddressBook {
     fn bus_address(&self, node: RaftId) -> Option<String> {
         self.0.lock().unwrap().get(&node).map(ToString::to_string)
     }
+
+    fn nodes(&self) -> Vec<RaftId> {
+        self.0.lock().unwrap().keys().copied().collect()
+    }
 }
 
 /// Handles control requests on the cluster bus: echoes topology proposals and records
@@ -429,7 +433,7 @@ impl NodeConfig {
             Peers::new(self.id, transport.clone(), address_book, tls, self.setup.timing, self.id);
         let watchdog = self.setup.has_watchdog.then(|| {
             let watchdog = StallWatchdog::new(Duration::from_secs(5), DiskHealth::default());
-            tokio::spawn(watchdog.clone().run(peers.clone(), Arc::new(spawn_thread)));
+            tokio::task::spawn_local(watchdog.clone().run(peers.clone(), Arc::new(spawn_thread)));
             watchdog
         });
         // `Meta` is the metadata store, which holds votes and membership.

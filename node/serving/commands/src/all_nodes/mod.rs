@@ -17,7 +17,6 @@ use quoris_resp::{Protocol, Reply, Writer, encode_command};
 use quoris_shard_api::parse_spans;
 use quoris_topology::NodeId;
 use quoris_topology::format::Liveness;
-use tokio::time::timeout;
 
 use crate::declare::{AnyHandler, NodeCx};
 
@@ -152,7 +151,11 @@ pub(crate) async fn run_on_peers(
     let timing = cluster.peers.timing();
     let limit = if is_optional { timing.rpc_timeout() } else { timing.quorum_timeout() };
     let command = &command;
-    let call = |node| async move { (node, timeout(limit, command.run(cluster, node)).await) };
+    let call = |node: NodeId| async move {
+        // A busy node does not delay a reply that is useful without it.
+        let deadline = cluster.peers.deadline(limit, (!is_optional).then(|| node.raft_id()));
+        (node, deadline.run(command.run(cluster, node)).await)
+    };
     let mut calls: FuturesUnordered<_> = nodes.into_iter().map(call).collect();
     let mut results = Results::default();
     while let Some((node, result)) = calls.next().await {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quoris_engine::Result;
 use quoris_gateway::users::parse_record_key;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::cluster_settings;
 use crate::file_edits::Configured;
@@ -38,7 +38,7 @@ async fn replicate(
 ) {
     let cluster = &server.gateway.cluster;
     while configured.has_pending_edits() {
-        let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
+        let deadline = &cluster.proposer.quorum_deadline();
         if !cluster.proposer.catch_up_on_records(deadline).await {
             continue;
         }

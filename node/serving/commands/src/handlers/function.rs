@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quoris_bus::Deadline;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::{Gateway, Outcome, node_error};
 use quoris_resp::{Writer, encode_command};
@@ -25,7 +26,7 @@ pub(crate) fn change_functions(
     cx.defer(async move |cx| {
         let spans = parse_spans(&request);
         let args = Args::new(&request, &spans);
-        let admit = async |deadline| {
+        let admit = async |deadline: &Deadline| {
             wait_for_script_end(cx.gateway, deadline).await?;
             cx.gateway.acl.check_again(cx.session, &request)
         };
@@ -37,7 +38,7 @@ pub(crate) fn change_functions(
 
 /// Waits until no script is running. A running script holds the interpreter and must see a stable
 /// state.
-async fn wait_for_script_end(gateway: &Gateway, deadline: Instant) -> Result {
+async fn wait_for_script_end(gateway: &Gateway, deadline: &Deadline) -> Result {
     while gateway.service.is_running_script() {
         if let Some(error) = busy_or_timed_out(gateway, deadline) {
             return Err(error);
@@ -48,8 +49,8 @@ async fn wait_for_script_end(gateway: &Gateway, deadline: Instant) -> Result {
 }
 
 /// Like [`Gateway::busy_error`], but also returns the error once `deadline` has passed.
-fn busy_or_timed_out(gateway: &Gateway, deadline: Instant) -> Option<CommandError> {
+fn busy_or_timed_out(gateway: &Gateway, deadline: &Deadline) -> Option<CommandError> {
     let (now, running) = (Instant::now(), gateway.service.running_script());
     let is_function = running.is_some_and(|running| running.is_function);
-    gateway.busy_error(now).or_else(|| (now >= deadline).then(|| node_error::busy(is_function)))
+    gateway.busy_error(now).or_else(|| deadline.has_passed().then(|| node_error::busy(is_function)))
 }

@@ -31,6 +31,7 @@ mod script;
 
 use std::rc::Rc;
 
+use quoris_bus::Work;
 use quoris_engine::PREFETCH_BATCH;
 use quoris_resp::{RequestParser, Writer};
 use tokio::time::Instant;
@@ -64,6 +65,7 @@ pub(crate) fn process_input(
     input: &[u8],
     now: Instant,
 ) -> Progress {
+    let _executing = gateway.cluster.peers.liveness().activity().execute(Work::Read);
     let mut output = gateway.clients.take_output(session);
     session.activity.running_bytes.set(input.len());
     let mut runner = Runner::new(gateway, session, now);

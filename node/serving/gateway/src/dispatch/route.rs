@@ -1,5 +1,6 @@
 //! Decides whether a command runs on this node, waits, or is redirected or rejected.
 
+use quoris_cluster::Cluster;
 use quoris_cluster::Route;
 use quoris_engine::error::RULE_CHANGING;
 use quoris_engine::{Args, CommandError, Slot};
@@ -241,8 +242,12 @@ impl Runner<'_> {
     pub(super) fn wait_timed_out(&self) -> bool {
         let since = self.session.waits.leaderless_since.get().unwrap_or(self.now);
         self.session.waits.leaderless_since.set(Some(since));
-        let timeout = self.gateway.cluster.peers.timing().leaderless_timeout();
-        let timed_out = self.now.saturating_duration_since(since) > timeout;
+        let Cluster { peers, groups, .. } = &*self.gateway.cluster;
+        let timed_out = peers.liveness().has_timed_out(
+            self.now.saturating_duration_since(since),
+            peers.timing().leaderless_timeout(),
+            |node| groups.voters().contains(&node),
+        );
         if timed_out {
             self.session.waits.leaderless_since.set(None);
         }

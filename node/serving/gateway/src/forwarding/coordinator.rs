@@ -29,7 +29,7 @@ pub(super) async fn run(gateway: Rc<Gateway>) {
     poll_fn(|cx| {
         let limits = Limits {
             step_timeout: gateway.cluster.peers.timing().election_max,
-            request_timeout: gateway.config.borrow().standalone_timeout(),
+            request_timeout: super::outbound::request_timeout(&gateway),
             reply_bytes_max: gateway.clients.output_bytes_max() / 2,
         };
         let now = Instant::now();

@@ -13,7 +13,7 @@ use quoris_env::next_tick;
 use quoris_forwarding::Reassembly;
 use quoris_forwarding::leader::{Event, PROBE_INTERVAL, Stream};
 use quoris_proto::forwarding::{self as wire, leader_message};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::{feed, proxy};
 use crate::gateway::Gateway;
@@ -251,18 +251,23 @@ impl Drop for StreamTask {
 /// does not catch up on the ACL users. The gateway would otherwise consider itself ready, and its
 /// blocked clients would wait without a limit.
 async fn monitor(gateway: &Gateway, stream: &RefCell<Stream>) {
-    let (service, timing) = (&gateway.service, gateway.cluster.peers.timing());
-    let limit = timing.leaderless_timeout();
+    let (service, peers) = (&gateway.service, &gateway.cluster.peers);
+    let (timing, limit) = (peers.timing(), peers.timing().leaderless_timeout());
     loop {
         next_tick(timing.ping_interval()).await;
         feed::report_progress(gateway, stream);
         let (now, now_ms) = (Instant::now(), service.now_ms());
-        let is_outdated = stream.borrow().outdated_since().is_some_and(|since| now - since > limit);
+        let (node, outdated_since) = (stream.borrow().node(), stream.borrow().outdated_since());
+        let is_outdated = outdated_since.is_some_and(|since| {
+            peers.liveness().has_timed_out(now - since, limit, |it| it == node)
+        });
         let may_serve =
             service.is_running_script() || service.leader_state(now, now_ms, 0).has_lease;
-        if is_outdated
-            || !may_serve && timeout(limit, service.confirm_leadership()).await != Ok(true)
-        {
+        let confirm = async {
+            let deadline = peers.deadline(limit, gateway.cluster.groups.voters());
+            deadline.run(service.confirm_leadership()).await.unwrap_or(false)
+        };
+        if is_outdated || !may_serve && !confirm.await {
             return;
         }
     }

@@ -275,16 +275,23 @@ pub(super) async fn retry_held_clients(gateway: Rc<Gateway>) {
         }
         let _ = timeout(RETRY_INTERVAL, changes.changed()).await;
         let (now, limit) = (Instant::now(), gateway.config.borrow().standalone_timeout());
+        let extended_limit = request_timeout(&gateway);
         let election_timeout = gateway.cluster.peers.timing().quorum_timeout();
         update_clients(&gateway, held_clients(&gateway), |session, client, forwarder| {
             // The writes of a client that may have given up must not run long after its retries.
             let may_have_left = session.read_ahead.has_ended();
-            let limit = if may_have_left { limit.min(election_timeout) } else { limit };
+            let limit = if may_have_left { limit.min(election_timeout) } else { extended_limit };
             if client.retry(forwarder, now, limit) && may_have_left {
                 session.transport.close_after_reply();
             }
         });
     }
+}
+
+/// The age at which a request has waited for `standalone-timeout`. It may be waiting for any node,
+/// through the locks of other requests.
+pub(super) fn request_timeout(gateway: &Gateway) -> Duration {
+    gateway.cluster.peers.liveness().extend(gateway.config.borrow().standalone_timeout(), |_| true)
 }
 
 fn held_clients(gateway: &Gateway) -> Vec<Rc<Session>> {

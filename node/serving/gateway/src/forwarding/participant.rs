@@ -178,7 +178,7 @@ async fn ask(gateway: &Gateway, shard: ShardId, ids: Vec<TransactionId>) -> Opti
     let is_missing = || cluster.view.topology().shard(shard).is_none();
     if is_missing() {
         // A shard gives up its last slots only once it has no parts or decisions.
-        let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
+        let deadline = &cluster.proposer.quorum_deadline();
         let is_removed = cluster.proposer.catch_up(deadline).await && is_missing();
         return is_removed.then(|| Resolution { unknown: ids, ..Resolution::default() });
     }

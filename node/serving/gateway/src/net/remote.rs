@@ -13,7 +13,7 @@ use quoris_proto::gateway::request::Body;
 use quoris_resp::Reply;
 use quoris_topology::NodeId;
 use quoris_topology::format::Liveness;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::socket::host_and_port;
 
@@ -96,5 +96,5 @@ pub(crate) async fn call(
         Liveness::Failed => peers.timing().rpc_timeout(),
         _ => peers.timing().quorum_timeout(),
     };
-    timeout(limit, Box::pin(result)).await.unwrap_or(Err(CallError::Unreachable))
+    peers.deadline(limit, [to]).run(result).await.unwrap_or(Err(CallError::Unreachable))
 }

@@ -1,13 +1,14 @@
 //! Commits a client's change of function libraries to the topology group, the Raft group for
 //! cluster metadata, from which every shard installs them.
 
+use quoris_bus::Deadline;
 use quoris_bus::ProposeError;
 use quoris_engine::FunctionDryRun;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_topology::codec::CHANGE_BYTES_MAX;
 use quoris_topology::{ByteString, Change, Functions};
 use quoris_types::with_code;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::sleep;
 
 use super::FunctionLibraries;
 use crate::sequencer::command_payload;
@@ -26,10 +27,10 @@ impl FunctionLibraries {
         &self,
         args: &Args<'_>,
         may_be_broadcast: bool,
-        admit: impl AsyncFn(Instant) -> Result,
+        admit: impl AsyncFn(&Deadline) -> Result,
     ) -> Result<FunctionDryRun> {
         let timing = self.cluster.peers.timing();
-        let deadline = Instant::now() + timing.quorum_timeout();
+        let deadline = &self.cluster.proposer.quorum_deadline();
         // Otherwise a stale node could acknowledge a request that only seems to change nothing.
         if !self.cluster.proposer.catch_up_on_records(deadline).await {
             return Err(TOPOLOGY_UNAVAILABLE);
@@ -40,7 +41,8 @@ impl FunctionLibraries {
                 return Err(TOPOLOGY_UNAVAILABLE);
             }
             admit(deadline).await?;
-            let mut plan = timeout_at(deadline, self.engine.borrow_committed())
+            let mut plan = deadline
+                .run(self.engine.borrow_committed())
                 .await
                 .map_err(|_| TOPOLOGY_UNAVAILABLE)?
                 .dry_run_function_change(args, may_be_broadcast)?;
@@ -50,7 +52,7 @@ impl FunctionLibraries {
             };
             let version = self.cluster.view.topology().function_version() + 1;
             if self.propose_libraries(version, sources, deadline).await? {
-                self.wait_until(Instant::now() + timing.rpc_timeout(), || {
+                self.wait_until(&self.cluster.peers.deadline(timing.rpc_timeout(), []), || {
                     self.is_installed_on_all_shards(version)
                 })
                 .await;
@@ -70,7 +72,7 @@ impl FunctionLibraries {
         &self,
         version: u64,
         sources: Vec<Vec<u8>>,
-        deadline: Instant,
+        deadline: &Deadline,
     ) -> Result<bool> {
         let cluster = &self.cluster;
         let origin = cluster.view.shard_id();
@@ -98,7 +100,7 @@ impl FunctionLibraries {
                 Err(ProposeError::NotAppended { .. }) => {}
                 Err(ProposeError::Unknown) => is_in_doubt = true,
             }
-            if Instant::now() >= deadline {
+            if deadline.has_passed() {
                 return Err(if is_in_doubt { OUTCOME_UNKNOWN } else { TOPOLOGY_UNAVAILABLE });
             }
             sleep(backoff.next_delay()).await;
@@ -116,8 +118,11 @@ impl FunctionLibraries {
         let args = [&[b"quoris.ack-libraries".to_vec()], names].concat();
         self.sequencer.propose(FUNCTIONS, command_payload(&args));
         let is_recorded = || self.engine.metadata().are_function_requests_recorded(names);
-        self.wait_until(Instant::now() + self.cluster.peers.timing().rpc_timeout(), is_recorded)
-            .await;
+        self.wait_until(
+            &self.group.get().deadline(self.cluster.peers.timing().rpc_timeout()),
+            is_recorded,
+        )
+        .await;
     }
 
     /// Whether this shard has the latest version of the libraries known to this node.
@@ -135,7 +140,7 @@ impl FunctionLibraries {
 
     /// Waits for a condition on the topology or on this shard's functions. Returns false if it does
     /// not hold by `deadline`.
-    async fn wait_until(&self, deadline: Instant, condition: impl Fn() -> bool) -> bool {
+    async fn wait_until(&self, deadline: &Deadline, condition: impl Fn() -> bool) -> bool {
         let (mut topology_changes, mut function_changes) =
             (self.cluster.view.changes(), self.installed.subscribe());
         let wait = async {
@@ -146,6 +151,6 @@ impl FunctionLibraries {
                 }
             }
         };
-        timeout_at(deadline, wait).await.is_ok()
+        deadline.run(wait).await.is_ok()
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_topology::{Change, Functions};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::FunctionLibraries;
 use crate::sequencer::command_payload;
@@ -122,8 +122,9 @@ impl FunctionLibraries {
             return;
         }
         let sources = self.engine.borrow_committed().await.function_sources();
-        if let Err(error) =
-            self.propose_libraries(version, sources, Instant::now() + RETRY_INTERVAL).await
+        if let Err(error) = self
+            .propose_libraries(version, sources, &self.group.get().deadline(RETRY_INTERVAL))
+            .await
         {
             tracing::warn!(%error, "failed to publish this shard's functions to the cluster");
         }

@@ -10,7 +10,7 @@ use quoris_engine::{Engine, Slot, SlotSet, SlotState};
 use quoris_topology::migration::{Phase, Step};
 use quoris_topology::recovery::protocol::SlotAction;
 use quoris_topology::{JobId, Migration, ShardId, Topology};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::recovery::transitions;
 use super::{Migrations, RECHECK_INTERVAL};
@@ -48,7 +48,7 @@ impl Migrations {
         access.engine.committed().await;
         // A disaster recovery changes the slots itself, and needs a shard that serves.
         if !cluster.membership.is_recovery_pending() && (is_resuming || !plan()?.is_empty()) {
-            let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
+            let deadline = &cluster.proposer.quorum_deadline();
             cluster.proposer.catch_up(deadline).await.then_some(())?;
             let topology = cluster.view.topology();
             let mut undecided = jobs_of(&topology, shard).filter(|job| !job.is_decided());

@@ -31,7 +31,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use quoris_bus::{FatalRequests, ForwardedId};
+use quoris_bus::{Executing, FatalRequests, ForwardedId, Work};
 use quoris_cluster::SyncPacing;
 use quoris_consensus::{Activity, OutcomeCallback};
 use quoris_engine::acl::CommandCatalog;
@@ -185,6 +185,10 @@ impl<F: Frontend> Service<F> {
 
     fn fatal_requests(&self) -> &FatalRequests {
         self.shard.cluster().peers.fatal_requests()
+    }
+
+    fn begin_work(&self, work: Work) -> Executing<'_> {
+        self.shard.cluster().peers.liveness().activity().execute(work)
     }
 
     /// See [`FatalRequests::set_running`].

@@ -13,7 +13,6 @@ use std::time::Duration;
 use quoris_consensus::Outcome;
 use quoris_env::next_tick;
 use quoris_shard_api::{Frontend, Leadership as _};
-use tokio::time::timeout;
 
 use super::Service;
 
@@ -39,7 +38,13 @@ impl<F: Frontend> Service<F> {
                 continue;
             }
             if self.pending_batches.borrow().tags_up_to(cutoff_tag).is_empty()
-                || timeout(proposal_timeout, self.confirm_leadership()).await == Ok(true)
+                || self
+                    .group
+                    .get()
+                    .deadline(proposal_timeout)
+                    .run(self.confirm_leadership())
+                    .await
+                    .unwrap_or(false)
             {
                 continue;
             }

@@ -178,7 +178,7 @@ impl Shard {
     /// if no leader confirms that within a few seconds.
     pub async fn catch_up(&self) -> bool {
         const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
-        tokio::time::timeout(TIMEOUT, self.group().apply_committed()).await.is_ok()
+        self.group().deadline(TIMEOUT).run(self.group().apply_committed()).await.is_ok()
     }
 
     /// See [`crate::full_resync::ResyncWriter::begin`].
@@ -218,7 +218,7 @@ impl Shard {
         &self,
         args: &Args<'_>,
         may_be_broadcast: bool,
-        admit: impl AsyncFn(Instant) -> quoris_engine::Result,
+        admit: impl AsyncFn(&quoris_bus::Deadline) -> quoris_engine::Result,
     ) -> quoris_engine::Result<FunctionDryRun> {
         self.libraries.change(args, may_be_broadcast, admit).await
     }

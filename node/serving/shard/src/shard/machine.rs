@@ -6,8 +6,10 @@
 use std::any::Any;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use anyhow::Context as _;
+use quoris_bus::AppliedEntry;
 use quoris_consensus::{
     Committed, LoadProgress, SnapshotLoader, SnapshotProgress, SnapshotVerifier, Stamp,
     StateMachine,
@@ -15,6 +17,7 @@ use quoris_consensus::{
 use quoris_engine::effects::Effects;
 use quoris_engine::snapshot::{Loader, SnapshotChecker};
 use quoris_engine::{Engine, PayloadError, Seeds, Settings};
+use quoris_resp::split_reply;
 use quoris_topology::recovery::PoisonCommand;
 use quoris_types::{LogPosition, Term};
 
@@ -108,6 +111,12 @@ impl StateMachine for ShardMachine {
         let shard = self.shard();
         if entry.stamp.engine_version > shard.cluster().versions.supported() {
             return self.halt(entry.position, PoisonCommand::OTHER_RELEASE, NEWER_RELEASE);
+        }
+        let (position, payload) = (entry.position, entry.payload.clone());
+        let activity = shard.cluster.peers.liveness().activity();
+        let _executing = activity.apply(AppliedEntry { position, payload, command_names });
+        if let Some(delay) = shard.take_apply_delay(entry.payload) {
+            shard.host.get().sleep(delay);
         }
         let previous = self.applied;
         self.advance_to(entry.position);
@@ -330,6 +339,23 @@ impl StateMachine for ShardMachine {
     }
 }
 
+/// Lists the distinct names among the first commands of a payload.
+fn command_names(payload: &[u8]) -> String {
+    const COMMANDS_MAX: usize = 10_000;
+    const NAMES_MAX: usize = 8;
+    let mut names = Vec::new();
+    let commands = std::iter::successors(split_reply(payload), |(_, rest)| split_reply(rest));
+    for (command, _) in commands.take(COMMANDS_MAX) {
+        // The name follows the lines with the lengths of the array and of the name.
+        let name = command.split(|byte| *byte == b'\n').nth(2).unwrap_or_default().trim_ascii();
+        let name = quoris_resp::excerpt(name).to_uppercase();
+        if names.len() < NAMES_MAX && !names.contains(&name) && !name.starts_with("QUORIS.") {
+            names.push(name);
+        }
+    }
+    names.join(", ")
+}
+
 fn snapshot_progress(has_more: bool) -> SnapshotProgress {
     if has_more { SnapshotProgress::More } else { SnapshotProgress::Complete }
 }
@@ -361,6 +387,18 @@ pub fn empty_engine(hash_seed: [u8; 16]) -> Engine {
 }
 
 impl Shard {
+    /// Makes this replica take `delay` to apply the next entry that contains `text`, for
+    /// `DEBUG SLEEP-ON-APPLY`.
+    pub fn delay_entry(&self, text: &[u8], delay: Duration) {
+        self.apply_delay.replace(Some((text.to_vec(), delay)));
+    }
+
+    #[inline]
+    fn take_apply_delay(&self, payload: &[u8]) -> Option<Duration> {
+        let contains = |text: &[u8]| (0..payload.len()).any(|at| payload[at..].starts_with(text));
+        self.apply_delay.borrow_mut().take_if(|(text, _)| contains(text)).map(|(_, delay)| delay)
+    }
+
     /// Adds an entry's effects to the statistics, and frees the values that it removed.
     #[inline]
     pub fn record_effects(&self, effects: &mut Effects) {

@@ -73,6 +73,8 @@ pub struct Shard {
     pub(crate) libraries: FunctionLibraries,
     resync: ResyncWriter,
     apply_monitor: ApplyMonitor,
+    /// See [`Shard::delay_entry`].
+    apply_delay: std::cell::RefCell<Option<(Vec<u8>, std::time::Duration)>>,
     started_ms: u64,
     stop: StopHandle,
 }
@@ -179,6 +181,7 @@ impl Shard {
             eviction,
             admission,
             apply_monitor: parts.apply_monitor,
+            apply_delay: std::cell::RefCell::default(),
             started_ms,
             stop: parts.stop,
         })

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use quoris_bus::Deadline;
 use quoris_bus::ProposeError;
 use quoris_cluster::Cluster;
 use quoris_config::PrincipalKind;
@@ -20,7 +21,7 @@ use quoris_shard::Shard;
 use quoris_topology::codec::CHANGE_BYTES_MAX;
 use quoris_topology::{ByteString, Change, UserChange};
 use quoris_types::ReplyCode;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::memory::record_memory;
 
@@ -71,7 +72,7 @@ pub(crate) async fn commit_own_change(
 ) -> Result<Edit> {
     let cluster = &gateway.cluster;
     let timing = cluster.peers.timing();
-    let deadline = Instant::now() + timing.quorum_timeout();
+    let deadline = &cluster.proposer.quorum_deadline();
     let mut has_caught_up = false;
     loop {
         let (version, edit) = (cluster.view.topology().user_version() + 1, edit(gateway)?);
@@ -118,7 +119,7 @@ fn diff_record(cluster: &Cluster, version: u64, edit: &Edit) -> Option<Change> {
     has_changes.then_some(Change::SetUsers(UserChange { version, set, removed }))
 }
 
-async fn propose(shard: &Shard, change: &Change, deadline: Instant) -> Result<ProposalResult> {
+async fn propose(shard: &Shard, change: &Change, deadline: &Deadline) -> Result<ProposalResult> {
     let bytes = change.encode().len();
     if bytes > CHANGE_BYTES_MAX {
         return Err(CommandError::text(format!(
@@ -141,7 +142,8 @@ async fn propose(shard: &Shard, change: &Change, deadline: Instant) -> Result<Pr
             Err(ProposeError::Refused(reason)) => {
                 // The rejection may arrive before the conflicting change has been applied locally.
                 let applied =
-                    wait_for_version(cluster, *version, Instant::now() + CONFLICT_WAIT).await;
+                    wait_for_version(cluster, *version, &cluster.peers.deadline(CONFLICT_WAIT, []))
+                        .await;
                 let reason = quoris_resp::excerpt(&reason);
                 if applied.is_ok() || ReplyCode::of(&reason) == Some(ReplyCode::UserVersionConflict)
                 {
@@ -152,7 +154,7 @@ async fn propose(shard: &Shard, change: &Change, deadline: Instant) -> Result<Pr
             Err(ProposeError::NotAppended { .. }) => {}
             Err(ProposeError::Unknown) => is_in_doubt = true,
         }
-        if Instant::now() >= deadline {
+        if deadline.has_passed() {
             return Err(if is_in_doubt {
                 node_error::ACL_OUTCOME_UNKNOWN
             } else {
@@ -164,9 +166,9 @@ async fn propose(shard: &Shard, change: &Change, deadline: Instant) -> Result<Pr
 }
 
 /// Waits until this node has applied `version` of the user record.
-async fn wait_for_version(cluster: &Cluster, version: u64, deadline: Instant) -> Result {
+async fn wait_for_version(cluster: &Cluster, version: u64, deadline: &Deadline) -> Result {
     let mut changes = cluster.view.changes();
     let applied = changes.wait_for(|()| cluster.view.topology().user_version() >= version);
-    let is_applied = matches!(timeout_at(deadline, applied).await, Ok(Ok(_)));
+    let is_applied = matches!(deadline.run(applied).await, Ok(Ok(_)));
     if is_applied { Ok(()) } else { Err(node_error::ACL_OUTCOME_UNKNOWN) }
 }

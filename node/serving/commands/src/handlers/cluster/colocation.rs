@@ -6,7 +6,6 @@ use quoris_engine::{Args, CommandError, Result, error};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 use quoris_types::colocation::{InvalidColocation, Scope};
-use tokio::time::Instant;
 
 use super::{extension_spec, failure, info_spec, require_cluster};
 use crate::declare::{self, NodeCommand, NodeCx};
@@ -74,7 +73,7 @@ fn colocation(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Re
         return Err(error::SYNTAX);
     }
     cx.defer(async move |cx| {
-        let deadline = Instant::now() + cluster.peers.timing().quorum_timeout();
+        let deadline = &cluster.proposer.quorum_deadline();
         if !cluster.proposer.catch_up_on_records(deadline).await {
             return Err(NOT_CURRENT);
         }

@@ -31,7 +31,7 @@ const DEBUG: NodeCommand = NodeCommand::new(
     debug,
 );
 
-/// Cap for `DEBUG SLEEP`. Followers elect a new leader long before this.
+/// Cap for `DEBUG SLEEP` and `DEBUG SLEEP-ON-APPLY`.
 const SLEEP_MAX: Duration = Duration::from_mins(1);
 
 const FORBIDDEN: CommandError = CommandError::fixed(
@@ -93,6 +93,8 @@ const HELP_LINES: &[&str] = &[
     "    default.",
     "SLEEP <seconds>",
     "    Stop the server for <seconds>. Decimals allowed.",
+    "SLEEP-ON-APPLY <seconds> <text>",
+    "    Stop this node for <seconds> when it applies the next log entry that contains <text>.",
 ];
 
 fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -108,7 +110,11 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         }
         (b"help", 2) => return help::write_help(reply, "DEBUG", HELP_LINES),
         (b"sleep", 3) => {
-            sleep(cx, &args[2]);
+            cx.gateway.instruments.process().sleep(parse_sleep(&args[2]));
+            reply.ok();
+        }
+        (b"sleep-on-apply", 4) => {
+            cx.server.shard.delay_entry(&args[3], parse_sleep(&args[2]));
             reply.ok();
         }
         (b"object", 3) => inspect::object(cx, &args[2], reply)?,
@@ -167,10 +173,9 @@ fn is_on(arg: &[u8]) -> bool {
 }
 
 /// A non-numeric duration counts as zero.
-fn sleep(cx: &NodeCx<'_>, arg: &[u8]) {
+fn parse_sleep(arg: &[u8]) -> Duration {
     let seconds = parse_double(arg).unwrap_or(0.0);
-    let duration = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-    cx.gateway.instruments.process().sleep(duration.min(SLEEP_MAX));
+    Duration::try_from_secs_f64(seconds).unwrap_or_default().min(SLEEP_MAX)
 }
 
 fn is_valid_threshold(arg: &[u8]) -> bool {

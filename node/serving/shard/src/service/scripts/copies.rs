@@ -6,6 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_bus::Work;
 use quoris_engine::error::{OUT_OF_MEMORY, REPLY_TOO_LARGE};
 use quoris_engine::spec::{Flags, Group};
 use quoris_engine::transactions::{CommandList, PartCommand, Scratch};
@@ -40,6 +41,7 @@ impl<F: Frontend> Service<F> {
             }
         });
         if !has_scripts {
+            let _executing = self.begin_work(Work::UncommittedWrite);
             return self.execute_copy_job(&client, &job);
         }
         let until_ready = async {

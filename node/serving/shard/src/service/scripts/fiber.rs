@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_bus::ForwardedId;
+use quoris_bus::{ForwardedId, Work};
 use quoris_script::Fiber;
 use quoris_shard_api::{Frontend, ShardEvent};
 use tokio::task::yield_now;
@@ -39,6 +39,8 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
         let (scripts, engine) = (&self.service.scripts, &self.service.engine);
         let fiber = self.fiber.as_mut().expect("the closure has not returned");
         scripts.slice_started_at.set(Instant::now());
+        let work = if engine.is_committed() { Work::Read } else { Work::UncommittedWrite };
+        let _executing = self.service.begin_work(work);
         let requests = self.service.fatal_requests();
         let outer_request = requests.running();
         requests.set_running(self.request);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quoris_bus::ForwardedId;
+use quoris_bus::{ForwardedId, Work};
 use quoris_engine::error::{DB_OUT_OF_RANGE, OUT_OF_MEMORY, REPLY_TOO_LARGE, SYNTAX};
 use quoris_engine::growth::{BUDGET_MIN, Estimate, MemoryGrowth};
 use quoris_engine::sessions::RequestId;
@@ -66,6 +66,7 @@ impl<F: Frontend> Replica for Service<F> {
             client,
             number,
         }));
+        let _executing = self.begin_work(Work::Read);
         let replies = self.run_reads(&engine, lock, time_ms);
         self.fatal_requests().set_running(outer_request);
         let replies = replies.ok_or(reply(Status::TooLarge))?;
