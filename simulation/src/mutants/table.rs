@@ -276,7 +276,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         description: "a broken pubsub connection is never probed",
         arguments: "--profile outages --workload pub-sub",
         file: "node/replication/bus/src/client/peers.rs",
-        original: "link.probe(interval, timing.keepalive().timeout);",
+        original: "link.probe(interval, self.deadline(timing.keepalive().timeout, [target]));",
         replacement: "if !ENABLED { ORIGINAL }",
     },
     Mutant {
