@@ -21,7 +21,6 @@ const ALLOCATES_BY_KEY_SIZE: &[(&[&str], &str)] = &[
         "it stores a result as large as its sources",
     ),
     (&["bitop", "zrangestore", "geosearchstore"], "it stores a result as large as its sources"),
-    (&["zintercard"], "it builds the intersection in order to count it"),
     (&["lcs"], "it is quadratic"),
     (&["append"], "a string that grows is reallocated at intervals"),
 ];

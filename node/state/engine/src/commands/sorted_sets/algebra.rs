@@ -173,6 +173,24 @@ impl<'a> Request<'a> {
         meter.total().map(|_| result)
     }
 
+    /// Counts the members of the intersection, and stops at the limit.
+    pub fn count_intersection(mut self) -> usize {
+        self.sources.sort_by_key(|(source, _)| source.len());
+        let is_common = |member: &[u8]| {
+            self.sources[1..].iter().all(|(source, _)| source.score(member).is_some())
+        };
+        match self.sources[0].0 {
+            Source::Missing => 0,
+            Source::Sorted(set) => {
+                let members = set.iter_ranks(0, set.len());
+                members.filter(|it| is_common(it.member())).take(self.limit).count()
+            }
+            Source::Plain(set) => {
+                set.iter().filter(|it| it.with_bytes(is_common)).take(self.limit).count()
+            }
+        }
+    }
+
     fn union(&self, mut try_charge: impl FnMut(&[u8]) -> bool) -> Vec<(Vec<u8>, f64)> {
         let mut result = BTreeMap::<Vec<u8>, f64>::new();
         for (source, weight) in &self.sources {
@@ -196,9 +214,6 @@ impl<'a> Request<'a> {
         let (smallest, weight) = sources[0];
         let mut result = Vec::new();
         smallest.for_each(|member, score| {
-            if result.len() >= self.limit {
-                return;
-            }
             let first = self.aggregate.weighted(score, weight);
             let total = sources[1..].iter().try_fold(first, |sum, (source, weight)| {
                 let score = self.aggregate.weighted(source.score(member)?, *weight);

@@ -173,8 +173,7 @@ fn compare_by_score(left: &(Vec<u8>, f64), right: &(Vec<u8>, f64)) -> Ordering {
 fn zintercard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let source_at = |index| Source::new(cx.value(&cx.key(&args, index)), cx.expiry_cutoff_ms());
     let request = Request::parse(&args, Operation::Intersection, Output::Count, source_at)?;
-    let members = request.evaluate(&mut SizeMeter::new(reply.remaining()))?;
-    reply.count(members.len());
+    reply.count(request.count_intersection());
     Ok(())
 }
 
