@@ -14,8 +14,10 @@
 
 use std::rc::Rc;
 
+use quoris_engine::error::{CommandError, OUT_OF_MEMORY};
 use quoris_engine::growth::Estimate;
 use quoris_shard_api::Admission;
+use quoris_shard_api::error::NO_DISK_SPACE;
 
 use crate::accountant::Accountant;
 use crate::eviction::Eviction;
@@ -114,6 +116,11 @@ impl MemoryAdmission {
     pub(crate) fn is_limited_by_disk(&self) -> bool {
         let bytes = self.accountant.disk_bytes();
         bytes == 0 || bytes == self.writable_bytes() && !self.eviction.is_out_of_memory()
+    }
+
+    /// The error for a write that has been rejected.
+    pub(crate) fn rejection(&self) -> CommandError {
+        if self.is_limited_by_disk() { NO_DISK_SPACE } else { OUT_OF_MEMORY }
     }
 
     /// Notes that a running script has written about `bytes`, and returns whether it may write

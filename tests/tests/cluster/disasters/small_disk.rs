@@ -107,6 +107,7 @@ fn a_node_without_space_for_more_data_serves_reads_and_deletions_and_restarts() 
     let query = |command: &str| query_text(address, command);
     let assert_refused = |reply: &str| assert!(reply.contains("disk has no space"), "{reply}");
     assert_refused(&query("SETRANGE large 30000000 x"));
+    assert_refused(&query("EVAL redis.call('SETRANGE',KEYS[1],30000000,'x') 1 large"));
     let mut count = 0;
     // A snapshot can correct the estimate of its size, and make space for a few more.
     wait::until("doctor reports the lack of space", || {

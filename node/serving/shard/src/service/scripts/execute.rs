@@ -267,7 +267,9 @@ impl<'a, F: Frontend> Executor<'a, F> {
         output: &mut Vec<u8>,
     ) {
         if indexes.len() > 1 {
-            let error = self.is_denied_by_oom(batch, indexes.clone()).then_some(OUT_OF_MEMORY);
+            let error = self
+                .is_denied_by_oom(batch, indexes.clone())
+                .then(|| self.service.shard.admission.rejection());
             let entry = self.speculation.entry();
             entry.begin_atomic();
             self.transaction = Some(RunningTransaction {

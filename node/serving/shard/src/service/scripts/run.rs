@@ -55,12 +55,21 @@ impl<F: Frontend> Service<F> {
         if stop_reason.is_some() {
             self.accountant.measure();
         }
+        let is_out_of_memory = |error: &quoris_engine::CommandError| {
+            error.as_str().starts_with(quoris_engine::error::OUT_OF_MEMORY.as_str())
+        };
         let replacement = match stop_reason {
             _ if is_aborted => Some(error::SCRIPT_ABORTED),
             Some(StopReason::TimeLimit) => Some(error::SCRIPT_TIME_LIMIT),
             Some(StopReason::OutOfMemory) => Some(error::SCRIPT_OUT_OF_MEMORY),
             Some(StopReason::OutOfMemoryOnOnlyCopy) => Some(error::SCRIPT_INCOMPLETE),
             Some(StopReason::Killed) if result.is_ok() => Some(error::SCRIPT_KILLED),
+            // The engine does not know which limit has rejected a write.
+            None if result.as_ref().is_err_and(is_out_of_memory)
+                && self.shard.admission.is_limited_by_disk() =>
+            {
+                Some(error::NO_DISK_SPACE)
+            }
             Some(StopReason::Killed) | None => None,
         };
         if let Some(error) = replacement {

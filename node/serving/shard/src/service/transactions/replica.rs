@@ -111,7 +111,7 @@ impl<F: Frontend> Replica for Service<F> {
         let in_flight_bytes = reserved_bytes + self.batch_reservations();
         // A part cannot be rolled back, so only its admission keeps it within the process limit.
         if may_retain_memory && self.accountant.write_bytes_max() < BUDGET_MIN {
-            return Err(rejection(&OUT_OF_MEMORY));
+            return Err(rejection(&self.shard.admission.rejection()));
         }
         if derives_values || total.max > large_bytes {
             match self.accountant.write_bytes_max().checked_sub(total.max) {
@@ -119,7 +119,7 @@ impl<F: Frontend> Replica for Service<F> {
                 // An eviction may make room.
                 None if !derives_values => {}
                 Some(_) if !is_overdue => return Ok(None),
-                _ => return Err(rejection(&OUT_OF_MEMORY)),
+                _ => return Err(rejection(&self.shard.admission.rejection())),
             }
         }
         let peak_bytes = total.min.saturating_add(total.transient);
@@ -136,7 +136,7 @@ impl<F: Frontend> Replica for Service<F> {
         match admission {
             Admission::Admit => Ok(Some(total.max)),
             Admission::Wait => Ok(None),
-            Admission::Reject => Err(rejection(&OUT_OF_MEMORY)),
+            Admission::Reject => Err(rejection(&self.shard.admission.rejection())),
         }
     }
 
