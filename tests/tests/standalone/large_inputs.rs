@@ -240,6 +240,12 @@ fn monitor_is_closed_if_its_line_does_not_fit() {
     assert_eq!(text(&nodes.send(1, "SET {r}k @", &vec![0xff; 40 << 20]).unwrap()), "OK");
     monitor.assert_closed();
     assert_eq!(query_text(nodes.gateway(2), "PING"), "PONG");
+
+    // The leader that formats the line has little memory too.
+    let mut monitor = Client::connect(nodes.gateway(2));
+    assert_eq!(monitor.call("MONITOR"), "OK");
+    assert_eq!(text(&nodes.send(1, "SET {s}k @", &vec![0xff; 20 << 20]).unwrap()), "OK");
+    assert_peak_is_within_limit(&nodes.cluster.nodes[0]);
 }
 
 #[test]

@@ -186,6 +186,20 @@ mod tests {
         }
     }
 
+    /// A node must be able to start on a full disk.
+    #[test]
+    fn opening_allocates_no_disk_block() {
+        use std::os::unix::fs::MetadataExt as _;
+        let dir = tempfile::tempdir().unwrap();
+        let disk: Arc<dyn Disk> = Arc::new(crate::RealDisk);
+        let blocks = || dir.path().join(FILE_NAME).metadata().unwrap().blocks();
+        let (file, _) = PurgeMarkFile::open(&disk, dir.path()).unwrap();
+        file.lock().unwrap().advance(&disk, mark_at(7, 1)).unwrap();
+        let before = blocks();
+        assert_eq!(PurgeMarkFile::open(&disk, dir.path()).unwrap().1, Some(mark_at(7, 1)));
+        assert_eq!(blocks(), before);
+    }
+
     #[test]
     fn every_bit_flip_is_detected() {
         let copy = encode(3, mark_at(4, 5));
