@@ -169,6 +169,11 @@ impl Accountant {
         self.cluster.groups.shard_group().map_or(u64::MAX, |group| group.disk_writable_bytes())
     }
 
+    /// The size of the largest request that the logs of the voters have space for.
+    pub(crate) fn entry_bytes_max(&self) -> u64 {
+        self.cluster.groups.shard_group().map_or(u64::MAX, |group| group.disk_entry_bytes_max())
+    }
+
     /// Whether `bytes` of writes must wait until compaction has made room for them on disk.
     #[inline]
     pub(crate) fn must_wait_for_disk(&self, bytes: u64) -> bool {

@@ -16,8 +16,8 @@ use std::rc::Rc;
 
 use quoris_engine::error::{CommandError, OUT_OF_MEMORY};
 use quoris_engine::growth::Estimate;
-use quoris_shard_api::Admission;
 use quoris_shard_api::error::NO_DISK_SPACE;
+use quoris_shard_api::{Admission, CommandInfo};
 
 use crate::accountant::Accountant;
 use crate::eviction::Eviction;
@@ -80,6 +80,19 @@ impl MemoryAdmission {
             && estimate.max > 0
             && (may_be_full || in_flight_bytes_max + estimate.min > writable)
         {
+            Admission::Wait
+        } else {
+            Admission::Admit
+        }
+    }
+
+    /// Decides whether the log has space for a request of `bytes`, which need not add data.
+    pub(crate) fn admit_to_log(&self, bytes: usize) -> Admission {
+        if bytes <= CommandInfo::LARGE_REQUEST_BYTES {
+            Admission::Admit
+        } else if bytes as u64 > self.accountant.entry_bytes_max() {
+            Admission::Reject
+        } else if self.accountant.must_wait_for_disk(bytes as u64) {
             Admission::Wait
         } else {
             Admission::Admit

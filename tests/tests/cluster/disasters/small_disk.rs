@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::{fs, thread};
 
-use quoris_tests::client::{RespConnection, info, query_text, text};
+use quoris_tests::client::{RespConnection, info, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::prerequisite::skip;
@@ -130,6 +130,79 @@ fn a_node_without_space_for_more_data_serves_reads_and_deletions_and_restarts() 
     assert_eq!(query(&format!("SET large {}", "v".repeat(5 << 20))), "OK");
     assert_eq!(query("DEL large"), "1");
     overwrite(address, 32);
+}
+
+fn take_snapshot(address: SocketAddr) {
+    let index = || info::<u64>(address, "quoris_snapshot_index");
+    let previous = index();
+    assert_eq!(query_text(address, "SET key 1"), "OK");
+    wait::until("there is a new snapshot", || {
+        query_text(address, "BGREWRITEAOF");
+        (index() > previous).then_some(())
+    });
+}
+
+#[test]
+fn snapshots_of_deleted_data_leave_room_for_the_log() {
+    let Some(volume) = Volume::mount(256) else { return skip(NO_MOUNT) };
+    let node = volume.start_node("node", &["--rdbcompression", "no"]);
+    for key in 0..80 {
+        assert_eq!(query_text(node.address(), &format!("SETRANGE {key} 999999 x")), "1000000");
+    }
+    (0..2).for_each(|_| take_snapshot(node.address()));
+    assert_eq!(query_text(node.address(), "FLUSHALL"), "OK");
+    // Other files take most of the rest.
+    fs::write(volume.path("ballast"), vec![0; 78 << 20]).expect("failed to write the file");
+    overwrite(node.address(), 150);
+    assert!(!node.log().contains("No space left"));
+}
+
+#[test]
+fn request_that_adds_no_data_must_fit_into_the_log() {
+    let Some(volume) = Volume::mount(32) else { return skip(NO_MOUNT) };
+    let node = volume.start_node("node", &[]);
+    let (mut conn, key) = (RespConnection::connect(node.address()).unwrap(), "k".repeat(1 << 20));
+    let mut delete = |count| {
+        let args: Vec<_> = ["DEL"].into_iter().chain(vec![&*key; count]).collect();
+        text(&conn.call(&args).expect("a reply arrives"))
+    };
+    assert!(delete(40).contains("disk has no space"));
+    (0..20).for_each(|_| assert_eq!(delete(3), "0"));
+}
+
+#[test]
+fn a_node_whose_write_has_failed_frees_space_by_itself() {
+    let Some(volume) = Volume::mount(128) else { return skip(NO_MOUNT) };
+    let node = volume.start_node("node", &["--aof-segment-size", "4mb"]);
+    overwrite(node.address(), 30);
+    take_snapshot(node.address());
+    // The node must not notice the lack of space before its next write.
+    node.signal("-STOP");
+    fs::write(volume.path("ballast"), vec![0; 128 << 20]).expect_err("the volume is smaller");
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
+    conn.send(format!("SET key {}\r\n", "v".repeat(50_000)).as_bytes()).expect("failed to send");
+    node.signal("-CONT");
+    wait::until("the node accepts writes", || {
+        query(node.address(), "SET key 1").ok().filter(|reply| text(reply) == "OK")
+    });
+}
+
+#[test]
+fn an_idle_node_serves_reads_when_other_files_fill_its_volume() {
+    let Some(volume) = Volume::mount(128) else { return skip(NO_MOUNT) };
+    let node = volume.start_node("node", &[]);
+    overwrite(node.address(), 4);
+    // The next entries must fit into the last block of the log.
+    wait::until("that block is half empty", || {
+        query_text(node.address(), &format!("SET padding {}", "x".repeat(500)));
+        let segments = fs::read_dir(volume.path("node/aof")).expect("the log exists").flatten();
+        let largest = segments.filter_map(|file| Some(file.metadata().ok()?.len())).max()?;
+        (1..2048).contains(&(largest % 4096)).then_some(())
+    });
+    fs::write(volume.path("ballast"), vec![0; 128 << 20]).expect_err("the volume is smaller");
+    node.wait_for_log("no disk space for more data");
+    assert_eq!(query_text(node.address(), "DEL 00"), "1");
+    assert_eq!(query_text(node.address(), "STRLEN 01"), VALUE_BYTES.to_string());
 }
 
 /// A release without a budget leaves such a volume.

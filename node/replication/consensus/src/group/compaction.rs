@@ -7,8 +7,9 @@
 //! snapshot.
 //!
 //! While the log exceeds its [disk budget](crate::log::budget), the compactor gives up one thing
-//! after another: the log that is retained for followers, the followers that block a purge, and the
-//! unarchived entries. When the log starts at the newest snapshot, it takes another.
+//! after another: old snapshots of much more data, the log that is retained for followers, the
+//! followers that block a purge, and the unarchived entries. When the log starts at the newest
+//! snapshot, it takes another.
 //!
 //! A log in memory is kept short instead; see [`MemoryRetention`].
 
@@ -238,6 +239,10 @@ impl Compactor {
                 None => {}
             }
             pressure = self.budget.measure();
+            if pressure.is_high && pressure.has_oversized_snapshots {
+                self.budget.prune_snapshots(1).await;
+                pressure = self.budget.measure();
+            }
             if pressure.is_exceeded || pressure.needs_snapshot {
                 let [purged, snapshot, applied] = self.positions();
                 if pressure.is_exceeded && purged < last_requested {

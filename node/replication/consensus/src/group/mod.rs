@@ -453,6 +453,17 @@ impl GroupHandle {
         self.0.budget.shard_writable_bytes()
     }
 
+    /// The size of the largest entry for which the disks of the voters have space.
+    pub fn disk_entry_bytes_max(&self) -> u64 {
+        self.0.budget.entry_bytes_max()
+    }
+
+    /// Whether the disk is full, and the next start of the group would delete files to free space.
+    pub fn start_would_free_disk_space(&self) -> bool {
+        let snapshot = self.0.raft.metrics().borrow_watched().snapshot;
+        snapshot.is_some_and(|last| self.0.budget.can_free_reserve(LogIndex(last.index)))
+    }
+
     /// Whether a leader must delay `bytes` of writes until the log has been compacted. Nothing
     /// signals the end of the delay.
     #[inline]

@@ -15,7 +15,7 @@
 //! Nodes on one volume do not coordinate. Each sees the others only as less free space, and takes a
 //! fraction of the rest, so together they always leave some (Choudhury and Hahne, "Dynamic Queue
 //! Length Thresholds for Shared-Memory Packet Switches", 1998). The previous snapshot holds the
-//! space of the next one against them.
+//! space of the next one against them. What it takes beyond that is no room until it is deleted.
 //!
 //! Writers wait for the log to shrink only while compaction can shrink it without them. The budget
 //! therefore never keeps a group from committing the entry that a snapshot is waiting for.
@@ -50,6 +50,9 @@ const TIGHT_BYTES: u64 = 1 << 30;
 const WAIT_EXPIRY: Duration = Duration::from_secs(1);
 
 const SEGMENT_BYTES_MIN: u64 = 16 << 10;
+
+/// An entry may be this large without space for more data, if the budget holds two of them.
+const DELETION_BYTES_MAX: u64 = 8 << 20;
 
 /// The report of a replica that does not know its free space, or runs a release without a budget.
 const UNLIMITED: DiskReport =
@@ -142,6 +145,8 @@ pub(crate) struct Pressure {
     pub(crate) is_compacting: bool,
     /// The data may not grow, but a snapshot would free space or correct the estimate.
     pub(crate) needs_snapshot: bool,
+    /// The previous snapshots take much more space than the next one needs.
+    pub(crate) has_oversized_snapshots: bool,
     holds_writers: bool,
     refuses_entries: bool,
 }
@@ -195,6 +200,24 @@ impl DiskBudget {
             }
             Ok(())
         })
+    }
+
+    /// Whether [`DiskBudget::free_reserve`] would delete a file, if the newest snapshot ends at
+    /// `snapshot`.
+    pub(crate) fn can_free_reserve(&self, snapshot: LogIndex) -> bool {
+        let Some(inner) = &self.0 else { return false };
+        let BudgetParts { disk, log_dir, store, .. } = &inner.parts;
+        let is_replaced = |(index, _)| index <= snapshot;
+        disk.space(log_dir).is_ok_and(|it| it.free_bytes < it.floor_bytes())
+            && (inner.parts.snapshots.sizes().is_ok_and(|files| files.len() > 1)
+                || store.with_log(|log| {
+                    log.spare_bytes() > 0 || log.oldest_segment_end().is_some_and(is_replaced)
+                }))
+    }
+
+    /// The size of the largest entry that a leader may propose, even if it adds no data.
+    pub(crate) fn entry_bytes_max(&self) -> u64 {
+        self.shard_writable_bytes().max((self.budget_bytes() / 2).min(DELETION_BYTES_MAX))
     }
 
     /// The log growth after which a snapshot is due at the latest.
@@ -304,20 +327,25 @@ impl DiskBudget {
     /// other nodes on the volume.
     pub(crate) async fn prepare_snapshot(&self, bytes: Option<u64>) {
         let Some(inner) = &self.0 else { return };
-        let BudgetParts { disk, log_dir, store, snapshots, offload, .. } = &inner.parts;
+        let BudgetParts { disk, log_dir, .. } = &inner.parts;
         let needed = bytes.unwrap_or_else(|| inner.state().sizes.next()).saturating_mul(4);
         let is_tight = disk
             .space(log_dir)
             .is_ok_and(|space| space.free_bytes.saturating_sub(space.reserve_bytes()) < needed);
-        let (snapshots, release) = (snapshots.clone(), store.begin_release());
-        let prune = move || snapshots.prune(if is_tight { 1 } else { RETAINED_FILES });
-        if let Ok(Err(error)) = offload.run(prune).await {
+        self.prune_snapshots(if is_tight { 1 } else { RETAINED_FILES }).await;
+        // A received snapshot may need the space of the log.
+        inner.measure(bytes.unwrap_or(0) / 2);
+    }
+
+    /// Deletes all but the `count` newest snapshots.
+    pub(crate) async fn prune_snapshots(&self, count: usize) {
+        let Some(inner) = &self.0 else { return };
+        let BudgetParts { store, snapshots, offload, .. } = &inner.parts;
+        let (snapshots, _release) = (snapshots.clone(), store.begin_release());
+        if let Ok(Err(error)) = offload.run(move || snapshots.prune(count)).await {
             tracing::warn!(%error, "failed to delete an old snapshot");
         }
         inner.list_snapshots();
-        drop(release);
-        // A received snapshot may need the space of the log.
-        inner.measure(bytes.unwrap_or(0) / 2);
     }
 
     pub(crate) fn measure(&self) -> Pressure {
@@ -384,13 +412,15 @@ impl Inner {
         // Without room, the log borrows from the reserve, so that keys can be deleted.
         let next_bytes = sizes.next().max(written_bytes);
         let room_bytes = capacity_bytes
-            .saturating_sub(next_bytes + space.reserve_bytes())
+            .saturating_sub(next_bytes.max(sizes.older) + space.reserve_bytes())
             .max(space.reserve_bytes() / 2);
         let budget_bytes = room_bytes / 4 * 3;
         // A write takes space in the log and in the next snapshot.
         let fits = |bytes: u64| log_bytes.saturating_add(bytes.saturating_mul(2)) <= room_bytes;
-        let can_compact = !snapshot.is_failing
-            && LogIndex::after(store.purged()) < LogIndex(self.next_index.load(Relaxed));
+        let has_oversized_snapshots = sizes.older > next_bytes + space.floor_bytes();
+        let can_compact = has_oversized_snapshots
+            || !snapshot.is_failing
+                && LogIndex::after(store.purged()) < LogIndex(self.next_index.load(Relaxed));
         let waiting = state.waiting.filter(|(_, at)| at.elapsed() < WAIT_EXPIRY);
         let waiting = waiting.max(Some((bytes, Instant::now())));
         state.waiting = waiting.filter(|(bytes, _)| can_compact && !fits(*bytes));
@@ -399,8 +429,11 @@ impl Inner {
         let unused_bytes = if is_exceeded { 0 } else { budget_bytes - log_bytes };
         let spare_bytes_max =
             if spare_bytes > unused_bytes || is_exceeded { unused_bytes } else { budget_bytes / 2 };
+        // On a full volume, the newest segment may still have space, but no other could be created.
+        let can_roll = space.free_bytes + spare_bytes >= SEGMENT_BYTES_MIN;
+        let segment_bytes = if can_roll { budget_bytes / 16 } else { u64::MAX };
         store.set_limits(
-            (budget_bytes / 16).max(SEGMENT_BYTES_MIN).min(log_options.segment_bytes),
+            segment_bytes.max(SEGMENT_BYTES_MIN).min(log_options.segment_bytes),
             spare_bytes_max.min(log_options.spare_bytes),
         );
 
@@ -437,6 +470,7 @@ impl Inner {
             is_exceeded,
             is_compacting,
             needs_snapshot: writable_bytes == 0 && is_estimate_stale,
+            has_oversized_snapshots,
             holds_writers,
             refuses_entries: can_compact && !fits(bytes) || bytes > above_floor,
         }

@@ -2,8 +2,9 @@
 //!
 //! The contents of a file are undefined after a failed write, so the group cannot simply continue.
 //! If the disk is full, the node stays up without the group: it redirects clients and reports the
-//! fault. Once there is space again, it reloads its data in the same process. Any other failure of
-//! the shard's group stops the node, unless a restart without persistence repairs it.
+//! fault. Once there is space again, or at once if it has files that a start would delete, it reloads
+//! its data in the same process. Any other failure of the shard's group stops the node, unless a
+//! restart without persistence repairs it.
 //!
 //! Without persistence, a reload would discard the shard's data. A full disk usually stops only the
 //! topology group then, so the node keeps serving, and restarts only that group.
@@ -36,7 +37,9 @@ pub(crate) async fn run(server: Rc<Server>) {
             resume_without_reload(&server, &shard).await
         } else {
             transfer_leadership(&server).await;
-            wait_for_space(&server).await;
+            if !shard.start_would_free_disk_space() {
+                wait_for_space(&server).await;
+            }
             false
         };
         let duration_ms = full_since.elapsed().as_millis() as u64;

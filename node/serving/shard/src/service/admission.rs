@@ -66,6 +66,10 @@ impl<F: Frontend> Service<F> {
         if request_bytes > LARGE_REQUEST_BYTES && self.has_oversized_element(entry, args) {
             return Admission::Reject;
         }
+        match self.shard.admission.admit_to_log(request_bytes) {
+            Admission::Admit => {}
+            refusal => return refusal,
+        }
         let mut estimate = self.engine.metadata().estimate_growth(request.db, entry.command, args);
         if entry.has(Flags::DENYOOM) {
             include_request(&mut estimate, request_bytes + args.len() * ARGUMENT_OVERHEAD_BYTES);
@@ -106,8 +110,11 @@ impl<F: Frontend> Service<F> {
             kind == ItemKind::Write
                 && self.has_oversized_element(self.command(request.command_index), &request.args)
         };
+        let log_admission = self.shard.admission.admit_to_log(transaction.bytes());
         if is_large && transaction.requests().any(is_oversized) {
             Admission::Reject
+        } else if log_admission != Admission::Admit && transaction.writes() {
+            log_admission
         } else if transaction.needs_budget
             || transaction.len() > BATCH_COMMANDS_MAX
             || transaction.is_denyoom && is_large

@@ -128,7 +128,10 @@ impl<F: Frontend> Replica for Service<F> {
         {
             return if is_overdue { Err(rejection(&OUT_OF_MEMORY)) } else { Ok(None) };
         }
-        let admission = if is_denyoom && self.eviction.is_out_of_memory() {
+        let log_admission = self.shard.admission.admit_to_log(part.commands.len());
+        let admission = if log_admission != Admission::Admit {
+            log_admission
+        } else if is_denyoom && self.eviction.is_out_of_memory() {
             if self.eviction.is_freeing_memory() { Admission::Wait } else { Admission::Reject }
         } else {
             self.shard.admission.admit(total, if is_overdue { 0 } else { in_flight_bytes }, false)
