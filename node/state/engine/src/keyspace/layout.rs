@@ -651,23 +651,9 @@ impl Entry {
 }
 
 impl Entry {
-    /// Returns a copy for a snapshot. A large collection shares its storage with the original,
-    /// which is fast, but such a copy supports only iteration.
-    pub(super) fn snapshot_copy(&self) -> Self {
-        self.copy_with(Set::snapshot_copy, SortedSet::snapshot_copy, Hash::snapshot_copy)
-    }
-
-    /// Returns a copy that can take the place of this entry.
+    /// Returns a copy that can take the place of this entry. A large collection shares its storage
+    /// with the original.
     pub(super) fn copy(&self) -> Self {
-        self.copy_with(Set::clone, SortedSet::clone, Hash::clone)
-    }
-
-    fn copy_with(
-        &self,
-        copy_set: fn(&Set) -> Set,
-        copy_sorted_set: fn(&SortedSet) -> SortedSet,
-        copy_hash: fn(&Hash) -> Hash,
-    ) -> Self {
         let header = self.header();
         // Copy the value first, so that a panic cannot drop an entry without one.
         // SAFETY: the kind says what the value word is.
@@ -677,9 +663,9 @@ impl Entry {
                 Kind::Integer => Some(*self.value_word()),
                 Kind::HeapString => Some(self.boxed_copy(Vec::<u8>::clone)),
                 Kind::List => Some(self.boxed_copy(List::clone)),
-                Kind::Set => Some(self.boxed_copy(copy_set)),
-                Kind::SortedSet => Some(self.boxed_copy(copy_sorted_set)),
-                Kind::Hash => Some(self.boxed_copy(copy_hash)),
+                Kind::Set => Some(self.boxed_copy(Set::clone)),
+                Kind::SortedSet => Some(self.boxed_copy(SortedSet::clone)),
+                Kind::Hash => Some(self.boxed_copy(Hash::clone)),
                 Kind::Boxed => Some(self.boxed_copy(|boxed: &Boxed| boxed.0.copy())),
             }
         };

@@ -110,18 +110,12 @@ impl PreImages {
 }
 
 impl Entry {
-    /// Returns the bytes that a pre-image of this entry allocates. A large collection shares its
-    /// elements with the live value, so they do not count.
-    fn unshared_bytes(&self) -> usize {
-        match self.value() {
-            ValueRef::String(_) => self.memory_bytes(),
-            value if !is_large(value) => self.memory_bytes(),
-            ValueRef::Boxed(boxed) => boxed.0.copy_bytes(),
-            // The expiration times of elements are copied.
-            ValueRef::Hash(hash) if hash.is_timed() => 24 * hash.len(),
-            ValueRef::Set(set) if set.is_timed() => 24 * set.len(),
-            _ => 0,
-        }
+    /// Returns the bytes that a copy of this entry allocates. A large collection shares its elements
+    /// with the live value, so they do not count.
+    pub(super) fn unshared_bytes(&self) -> usize {
+        let value = self.value();
+        let is_shared = !matches!(value, ValueRef::String(_)) && is_large(value);
+        if is_shared { 0 } else { self.memory_bytes() }
     }
 }
 
@@ -130,7 +124,7 @@ impl SaveProgress {
     pub(super) fn keep_pre_image(&mut self, entry: &Entry, mark: bool) {
         if entry.snapshot_mark() != mark {
             if self.limit.try_reserve(entry.unshared_bytes()) {
-                self.pre_images.push(entry.snapshot_copy());
+                self.pre_images.push(entry.copy());
             }
             entry.set_snapshot_mark(mark);
         }

@@ -1,6 +1,11 @@
 //! The data structures behind the Redis types. They are independent of RESP, key names and key
 //! expiration.
+//!
+//! A clone of a large collection shares its storage with the original, which is copied piece by
+//! piece as either changes. Snapshots and the undo log rely on that: a clone copies at most one
+//! pointer per 64 elements, and a change to one element copies a bounded number of bytes.
 
+mod cow_map;
 mod encoding;
 mod expiry;
 pub mod geohash;
@@ -19,6 +24,7 @@ mod sorted_set;
 pub mod stream;
 mod table;
 
+pub use cow_map::{CowMap, CowSet};
 pub use encoding::Encoding;
 pub use expiry::Expiry;
 pub use hash::{Fields, Hash, HashLimits, Record};

@@ -9,7 +9,7 @@
 //! two cache misses. A record longer than [`INLINE_BYTES_MAX`] would make its neighbors expensive
 //! to move, so it is *external*: it is allocated separately and the chunk stores its number.
 //!
-//! Clones are copy-on-write ([`Segments`]).
+//! Clones share the list of chunks ([`Segments`]) and each chunk, and copy them on write.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ use core::ops::Range;
 use quoris_types::size_class;
 use triomphe::Arc;
 
-use super::packed::{Encoded, buffer};
+use super::packed::Encoded;
 use super::segments::Segments;
 use super::size::with_allocation_slack;
 use crate::types::prefetch;
@@ -55,9 +55,9 @@ impl Records {
     /// Returns the record at `index`.
     #[inline]
     pub fn get(&self, index: usize) -> &[u8] {
-        let chunk = self.chunks.get(index / CHUNK_RECORDS);
-        match chunk.get(index % CHUNK_RECORDS) {
-            RecordLocation::Inline(range) => &chunk.bytes[range],
+        let buffer = &*self.chunks.get(index / CHUNK_RECORDS).buffer;
+        match locate(buffer, index % CHUNK_RECORDS) {
+            RecordLocation::Inline(range) => &buffer[range],
             RecordLocation::External(number) => self.external().get(number),
         }
     }
@@ -66,33 +66,31 @@ impl Records {
     pub fn prefix_mut<const LEN: usize>(&mut self, index: usize) -> &mut [u8; LEN] {
         let number = index / CHUNK_RECORDS;
         let record = match self.chunks.get(number).get(index % CHUNK_RECORDS) {
-            RecordLocation::Inline(range) => &mut self.chunks.get_mut(number).bytes[range],
+            RecordLocation::Inline(range) => &mut self.chunks.get_mut(number).buffer_mut()[range],
             RecordLocation::External(number) => self.external_mut().get_mut(number),
         };
         record.first_chunk_mut().expect("the record has at least LEN bytes")
     }
 
-    /// Appends a record. `write` must append exactly `size` bytes to the buffer it receives.
+    /// Appends a record. `write` must fill the `size` bytes that it receives.
     #[inline]
-    pub fn push(&mut self, size: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    pub fn push(&mut self, size: usize, write: impl FnOnce(&mut [u8])) {
         let (number, index_in_chunk) = (self.len / CHUNK_RECORDS, self.len % CHUNK_RECORDS);
         if index_in_chunk == 0 {
             self.begin_chunk();
         }
         self.len += 1;
         if size <= INLINE_BYTES_MAX {
-            let chunk = self.chunks.get_mut(number);
-            buffer::reserve(&mut chunk.bytes, size);
-            write(&mut chunk.bytes);
+            write(self.chunks.get_mut(number).append(index_in_chunk, size, 0));
             self.inline_bytes += size;
-            chunk.set_end(index_in_chunk, chunk.bytes.len() as u16);
         } else {
-            let mut record = Vec::with_capacity(size);
+            let mut record = alloc::vec![0; size];
             write(&mut record);
             let number_bytes = self.external_mut().add(record.into()).to_le_bytes();
             let chunk = self.chunks.get_mut(number);
-            chunk.bytes.extend_from_slice(&number_bytes);
-            chunk.set_end(index_in_chunk, chunk.bytes.len() as u16 | EXTERNAL_FLAG);
+            chunk
+                .append(index_in_chunk, number_bytes.len(), EXTERNAL_FLAG)
+                .copy_from_slice(&number_bytes);
         }
     }
 
@@ -110,13 +108,13 @@ impl Records {
     fn begin_chunk(&mut self) {
         let mut capacity = HEADER_BYTES;
         if let Some(last) = self.chunks.len().checked_sub(1) {
-            let full = &mut self.chunks.get_mut(last).bytes;
-            full.shrink_to_fit();
-            capacity = full.len();
+            let full = self.chunks.get_mut(last);
+            capacity = full.len;
+            if buffer_len(capacity) < full.buffer.len() {
+                full.reallocate(capacity);
+            }
         }
-        let mut bytes = Vec::with_capacity(capacity);
-        bytes.resize(HEADER_BYTES, 0);
-        self.chunks.push(Chunk { bytes });
+        self.chunks.push(Chunk { buffer: new_buffer(capacity), len: HEADER_BYTES });
     }
 
     /// Replaces all but the first `prefix_len` bytes of record `index`.
@@ -145,8 +143,6 @@ impl Records {
         self.len = last;
         if last.is_multiple_of(CHUNK_RECORDS) {
             self.chunks.pop();
-        } else {
-            buffer::shrink(&mut self.chunks.get_mut(last / CHUNK_RECORDS).bytes);
         }
         if index < last {
             self.vacate(index);
@@ -179,12 +175,12 @@ impl Records {
         if number >= self.chunks.len() {
             return;
         }
-        let bytes = &self.chunks.get(number).bytes;
+        let chunk = self.chunks.get(number);
+        let (bytes, len) = (&*chunk.buffer, chunk.len);
         prefetch(bytes.as_ptr());
         // The exact offset is in the first cache line, which has not arrived yet, so estimate it.
         let last = if index < self.len { CHUNK_RECORDS } else { index_in_chunk.max(1) };
-        let estimate =
-            HEADER_BYTES + bytes.len().saturating_sub(HEADER_BYTES) * index_in_chunk / last;
+        let estimate = HEADER_BYTES + (len - HEADER_BYTES) * index_in_chunk / last;
         prefetch(bytes.as_ptr().wrapping_add(estimate));
     }
 
@@ -216,9 +212,9 @@ impl Records {
             }
             work.charge(1);
             let Some(chunk) = self.chunks.get_unshared(index / CHUNK_RECORDS) else { continue };
-            if index.is_multiple_of(CHUNK_RECORDS) {
-                work.charge_move(chunk.bytes.len());
-                chunk.bytes = chunk.bytes.as_slice().to_vec();
+            if index.is_multiple_of(CHUNK_RECORDS) && chunk.buffer.is_unique() {
+                work.charge_move(chunk.len);
+                chunk.reallocate(chunk.len);
             }
             if let RecordLocation::External(number) = chunk.get(index % CHUNK_RECORDS)
                 && let Some(Some(record)) =
@@ -239,7 +235,7 @@ impl Records {
             (self.chunks.get_mut(index / CHUNK_RECORDS), index % CHUNK_RECORDS);
         match chunk.get(index_in_chunk) {
             RecordLocation::Inline(range) => {
-                let record = chunk.bytes[range].to_vec();
+                let record = chunk.buffer[range].to_vec();
                 self.inline_bytes -= record.len();
                 chunk.resize(index_in_chunk, 0);
                 OwnedRecord::Inline(record)
@@ -269,10 +265,8 @@ impl Records {
                 let number_bytes = self.external_mut().add(record).to_le_bytes();
                 let chunk = self.chunks.get_mut(number);
                 chunk.resize(index_in_chunk, number_bytes.len()).copy_from_slice(&number_bytes);
-                chunk.set_end(
-                    index_in_chunk,
-                    chunk.end_offset(index_in_chunk) as u16 | EXTERNAL_FLAG,
-                );
+                let end = end_offset(&chunk.buffer, index_in_chunk) as u16;
+                set_end(chunk.buffer_mut(), index_in_chunk, end | EXTERNAL_FLAG);
             }
         }
     }
@@ -307,7 +301,22 @@ impl OwnedRecord {
 /// Up to 32 records.
 #[derive(Clone, Debug)]
 struct Chunk {
-    bytes: Vec<u8>,
+    /// Not a shared `Vec`, which would cost each lookup another cache miss.
+    buffer: Arc<[u8]>,
+    /// The bytes in use, including the header.
+    len: usize,
+}
+
+/// The length of a buffer with room for `capacity` bytes that, with its reference count, fills a
+/// size class of the allocator.
+const fn buffer_len(capacity: usize) -> usize {
+    size_class(size_of::<usize>() + capacity) - size_of::<usize>()
+}
+
+fn new_buffer(capacity: usize) -> Arc<[u8]> {
+    const LEN_MAX: usize = buffer_len(HEADER_BYTES + CHUNK_RECORDS * INLINE_BYTES_MAX);
+    static ZEROS: [u8; LEN_MAX] = [0; LEN_MAX];
+    Arc::from(&ZEROS[..buffer_len(capacity)])
 }
 
 enum RecordLocation {
@@ -317,52 +326,95 @@ enum RecordLocation {
     External(u32),
 }
 
+#[inline]
+fn flagged_end_offset(buffer: &[u8], index_in_chunk: usize) -> u16 {
+    u16::from_le_bytes([buffer[2 * index_in_chunk], buffer[2 * index_in_chunk + 1]])
+}
+
+#[inline]
+fn end_offset(buffer: &[u8], index_in_chunk: usize) -> usize {
+    usize::from(flagged_end_offset(buffer, index_in_chunk) & !EXTERNAL_FLAG)
+}
+
+fn set_end(buffer: &mut [u8], index_in_chunk: usize, end: u16) {
+    buffer[2 * index_in_chunk..][..2].copy_from_slice(&end.to_le_bytes());
+}
+
+#[inline]
+fn range_of(buffer: &[u8], index_in_chunk: usize) -> Range<usize> {
+    let start =
+        if index_in_chunk == 0 { HEADER_BYTES } else { end_offset(buffer, index_in_chunk - 1) };
+    start..end_offset(buffer, index_in_chunk)
+}
+
+#[inline]
+fn locate(buffer: &[u8], index_in_chunk: usize) -> RecordLocation {
+    let range = range_of(buffer, index_in_chunk);
+    if flagged_end_offset(buffer, index_in_chunk) & EXTERNAL_FLAG == 0 {
+        return RecordLocation::Inline(range);
+    }
+    let number = buffer[range].try_into().expect("an external record's number has four bytes");
+    RecordLocation::External(u32::from_le_bytes(number))
+}
+
 impl Chunk {
     #[inline]
-    fn flagged_end_offset(&self, index_in_chunk: usize) -> u16 {
-        u16::from_le_bytes([self.bytes[2 * index_in_chunk], self.bytes[2 * index_in_chunk + 1]])
-    }
-
-    #[inline]
-    fn end_offset(&self, index_in_chunk: usize) -> usize {
-        usize::from(self.flagged_end_offset(index_in_chunk) & !EXTERNAL_FLAG)
-    }
-
-    fn set_end(&mut self, index_in_chunk: usize, end: u16) {
-        self.bytes[2 * index_in_chunk..][..2].copy_from_slice(&end.to_le_bytes());
-    }
-
-    #[inline]
-    fn range(&self, index_in_chunk: usize) -> Range<usize> {
-        let start =
-            if index_in_chunk == 0 { HEADER_BYTES } else { self.end_offset(index_in_chunk - 1) };
-        start..self.end_offset(index_in_chunk)
-    }
-
-    #[inline]
     fn get(&self, index_in_chunk: usize) -> RecordLocation {
-        let range = self.range(index_in_chunk);
-        if self.flagged_end_offset(index_in_chunk) & EXTERNAL_FLAG == 0 {
-            return RecordLocation::Inline(range);
+        locate(&self.buffer, index_in_chunk)
+    }
+
+    /// Moves the chunk to a buffer of its own with room for `capacity` bytes.
+    #[cold]
+    fn reallocate(&mut self, capacity: usize) {
+        let (old, len) = (core::mem::replace(&mut self.buffer, new_buffer(capacity)), self.len);
+        self.buffer_mut()[..len].copy_from_slice(&old[..len]);
+    }
+
+    /// Returns the buffer for modification, with room for `len` bytes.
+    #[inline]
+    fn reserve(&mut self, len: usize) -> &mut [u8] {
+        if len > self.buffer.len() || !self.buffer.is_unique() {
+            self.reallocate(len.max(self.len));
         }
-        let number =
-            self.bytes[range].try_into().expect("an external record's number has four bytes");
-        RecordLocation::External(u32::from_le_bytes(number))
+        Arc::get_mut(&mut self.buffer).expect("the buffer is not shared")
+    }
+
+    #[inline]
+    fn buffer_mut(&mut self) -> &mut [u8] {
+        self.reserve(0)
+    }
+
+    /// Adds a last record of `size` bytes and returns them.
+    #[inline]
+    fn append(&mut self, index_in_chunk: usize, size: usize, flag: u16) -> &mut [u8] {
+        let (start, end) = (self.len, self.len + size);
+        self.reserve(end);
+        self.len = end;
+        let buffer = self.buffer_mut();
+        set_end(buffer, index_in_chunk, end as u16 | flag);
+        &mut buffer[start..end]
     }
 
     /// Resizes a record to `size` inline bytes and returns them.
     fn resize(&mut self, index_in_chunk: usize, size: usize) -> &mut [u8] {
-        let range = self.range(index_in_chunk);
-        self.set_end(index_in_chunk, (range.start + size) as u16);
-        let delta = (size as u16).wrapping_sub(range.len() as u16);
-        if delta != 0 {
+        let (range, old_len) = (range_of(&self.buffer, index_in_chunk), self.len);
+        if size != range.len() {
+            let (len, delta) = (old_len + size - range.len(), size.wrapping_sub(range.len()));
+            let buffer = self.reserve(len);
             // The end offsets of unused records change too, but they are rewritten before use.
-            for end in self.bytes[2 * index_in_chunk + 2..HEADER_BYTES].chunks_exact_mut(2) {
-                let moved = u16::from_le_bytes([end[0], end[1]]).wrapping_add(delta);
+            for end in buffer[2 * index_in_chunk + 2..HEADER_BYTES].chunks_exact_mut(2) {
+                let moved = u16::from_le_bytes([end[0], end[1]]).wrapping_add(delta as u16);
                 end.copy_from_slice(&moved.to_le_bytes());
             }
+            buffer.copy_within(range.end..old_len, range.start + size);
+            self.len = len;
+            if len < old_len && self.buffer.len() > 2 * len + 64 {
+                self.reallocate(len + len / 8);
+            }
         }
-        buffer::resize_range(&mut self.bytes, range, size)
+        let buffer = self.buffer_mut();
+        set_end(buffer, index_in_chunk, (range.start + size) as u16);
+        &mut buffer[range.start..][..size]
     }
 }
 

@@ -40,11 +40,9 @@ pub(crate) trait BoxedType: Any + Debug + Send {
     /// A constant-time estimate of the size of the encoding. Local.
     fn encoded_bytes_estimate(&self) -> usize;
 
-    /// Returns a copy that later changes of either value do not affect. The two may share storage.
+    /// Returns a copy that later changes of either value do not affect. If the value is large, the
+    /// two must share their storage.
     fn copy(&self) -> Boxed;
-
-    /// The bytes that [`BoxedType::copy`] allocates. Local.
-    fn copy_bytes(&self) -> usize;
 
     /// Moves the value's storage to new allocations. Only called for small values.
     fn defragment(&mut self);

@@ -54,10 +54,6 @@ impl BoxedType for Stream {
         Boxed::new(self.clone())
     }
 
-    fn copy_bytes(&self) -> usize {
-        self.clone_bytes()
-    }
-
     /// Storage that a clone shares stays in place.
     fn defragment(&mut self) {
         *self = self.clone();

@@ -3,22 +3,16 @@
 //! The index is separate from the table, so setting the first TTL on a hash with a million fields
 //! costs no more than any later one.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use crate::types::{CowMap, CowSet};
 
 /// Expiration times, in milliseconds since the Unix epoch, for the entries that have one.
 #[derive(Clone, Debug, Default)]
 pub(in crate::types) struct ExpiryIndex {
-    by_entry: BTreeMap<u32, u64>,
-    by_time: BTreeSet<(u64, u32)>,
+    by_entry: CowMap<u32, u64>,
+    by_time: CowSet<(u64, u32)>,
 }
 
 impl ExpiryIndex {
-    /// Returns a copy for a snapshot, with each entry's time and the earliest, but no time order.
-    pub fn snapshot_copy(&self) -> Self {
-        let first = self.by_time.first().copied();
-        ExpiryIndex { by_entry: self.by_entry.clone(), by_time: first.into_iter().collect() }
-    }
-
     pub fn is_empty(&self) -> bool {
         self.by_entry.is_empty()
     }
@@ -61,15 +55,15 @@ impl ExpiryIndex {
         self.by_time.range(..=(now_ms, u32::MAX)).take(limit).count()
     }
 
-    /// Estimates the number of allocations. A node of either tree holds eight entries on average.
+    /// Estimates the number of allocations. A node of either tree holds about 24 entries in two allocations.
     pub fn allocation_count(&self) -> usize {
-        self.by_entry.len() / 4
+        self.by_entry.len() / 6
     }
 
-    /// Estimates the heap memory used, assuming that tree nodes are a little over half full.
+    /// Estimates the heap memory used, assuming that tree nodes are three quarters full.
     pub fn heap_bytes(&self) -> usize {
         const ENTRY_BYTES: usize = size_of::<(u32, u64)>() + size_of::<(u64, u32)>();
-        self.by_entry.len() * ENTRY_BYTES * 7 / 4
+        self.by_entry.len() * ENTRY_BYTES * 4 / 3
     }
 }
 

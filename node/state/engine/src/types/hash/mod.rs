@@ -69,18 +69,6 @@ impl Default for Repr {
 }
 
 impl Hash {
-    /// Returns a copy for a snapshot. It shares storage with the original, so it is fast at any
-    /// size, but it supports only iteration, not lookup or modification.
-    #[must_use]
-    pub fn snapshot_copy(&self) -> Hash {
-        let repr = match &self.repr {
-            Repr::Listpack(entries) => Repr::Listpack(entries.clone()),
-            Repr::Table(table) => Repr::Table(Box::new(table.snapshot_copy())),
-            Repr::Timed(timed) => Repr::Timed(Box::new(timed.snapshot_copy())),
-        };
-        Hash { repr }
-    }
-
     /// Reallocates the fields of a large hash from position `from` on. Returns the position at which
     /// `work` has run out, or `None` at the end.
     pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {

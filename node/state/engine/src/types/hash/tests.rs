@@ -86,11 +86,11 @@ proptest! {
     ) {
         let limits = limits(entries_max);
         let (mut hash, mut model) = (Hash::default(), Model::new());
-        let mut snapshot = (hash.snapshot_copy(), model.clone());
+        let mut snapshot = (hash.clone(), model.clone());
         for (i, step) in steps.into_iter().enumerate() {
             if i % 70 == 69 {
                 prop_assert_eq!(pairs(&snapshot.0), snapshot.1);
-                snapshot = (hash.snapshot_copy(), model.clone());
+                snapshot = (hash.clone(), model.clone());
             }
             apply(&mut hash, &mut model, step, &limits);
             prop_assert_eq!(hash.len(), model.len());
@@ -119,7 +119,7 @@ fn large_hash_keeps_its_order() {
     for n in 0..20_000u32 {
         let field = alloc::format!("field {}", n.wrapping_mul(2_654_435_761)).into_bytes();
         if n == 10_000 {
-            snapshot = Some((hash.snapshot_copy(), model.clone()));
+            snapshot = Some((hash.clone(), model.clone()));
         }
         apply(&mut hash, &mut model, Step::RemoveAt(n as usize * 7), &limits);
         for extra in [b"a", b"b", b"c"] {

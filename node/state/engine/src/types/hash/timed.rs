@@ -43,17 +43,6 @@ impl TimedHash {
         TimedHash::Table(TimedTable { table, expiry_index: ExpiryIndex::default() })
     }
 
-    /// See [`super::Hash::snapshot_copy`].
-    pub fn snapshot_copy(&self) -> TimedHash {
-        match self {
-            TimedHash::Listpack(entries) => TimedHash::Listpack(entries.clone()),
-            TimedHash::Table(TimedTable { table, expiry_index }) => TimedHash::Table(TimedTable {
-                table: table.snapshot_copy(),
-                expiry_index: expiry_index.snapshot_copy(),
-            }),
-        }
-    }
-
     pub fn len(&self) -> usize {
         match self {
             TimedHash::Listpack(entries) => entries.len(),

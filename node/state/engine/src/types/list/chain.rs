@@ -1,6 +1,8 @@
 //! The quicklist encoding: a deque (the *chain*) of chunks, each about 8 KiB of listpack-encoded
 //! elements.
 
+use alloc::vec::Vec;
+
 use super::chunk::{Chunk, stored_len};
 use super::directory::{Directory, locate};
 use crate::types::packed::Encoded;
@@ -209,16 +211,26 @@ impl Chain {
         limit: usize,
         backwards: bool,
     ) -> (usize, RemovedChunks) {
-        let mut remaining = limit;
-        for i in 0..self.chunks.len() {
-            let chunk_index = if backwards { self.chunks.len() - 1 - i } else { i };
-            let (bytes, count) =
-                self.chunks[chunk_index].remove_equal(element, remaining, backwards);
-            self.byte_len -= bytes;
-            remaining -= count;
-            if remaining == 0 {
-                break;
+        // A chunk without a match is not borrowed mutably, which would copy it if it is shared.
+        let (mut remaining, chunk_count, mut matching) = (limit, self.chunks.len(), Vec::new());
+        let mut chunks = self.chunks.iter();
+        for i in 0..chunk_count {
+            let (index, chunk) = if backwards {
+                (chunk_count - 1 - i, chunks.next_back())
+            } else {
+                (i, chunks.next())
+            };
+            let Some(chunk) = chunk.filter(|_| remaining > 0) else { break };
+            let matches = chunk.offsets(0).filter(|&offset| chunk.equals_at(offset, element));
+            let count = matches.take(remaining).count();
+            if count > 0 {
+                matching.push((index, count));
+                remaining -= count;
             }
+        }
+        drop(chunks);
+        for (index, count) in matching {
+            self.byte_len -= self.chunks[index].remove_equal(element, count, backwards).0;
         }
         let removed = limit - remaining;
         if removed == 0 {
@@ -245,16 +257,18 @@ impl Chain {
     /// Removes empty chunks and merges all small neighbors.
     fn merge_all(&mut self) -> RemovedChunks {
         let mut empty = RemovedChunks::default();
+        // The size of the last chunk, because `back_mut` would copy that chunk if it is shared.
+        let mut last_bytes = CHUNK_BYTES;
         for chunk in core::mem::take(&mut self.chunks).into_chunks() {
-            match self.chunks.back_mut() {
-                _ if chunk.len() == 0 => {
-                    empty.byte_len += chunk.heap_bytes();
-                    empty.chunks.push_back(chunk);
-                }
-                Some(last) if last.byte_len() + chunk.byte_len() <= CHUNK_BYTES / 2 => {
-                    last.append(&chunk);
-                }
-                _ => self.chunks.push_back(chunk),
+            if chunk.len() == 0 {
+                empty.byte_len += chunk.heap_bytes();
+                empty.chunks.push_back(chunk);
+            } else if last_bytes + chunk.byte_len() <= CHUNK_BYTES / 2 {
+                last_bytes += chunk.byte_len();
+                self.chunks.back_mut().expect("a chunk precedes it").append(&chunk);
+            } else {
+                last_bytes = chunk.byte_len();
+                self.chunks.push_back(chunk);
             }
         }
         empty

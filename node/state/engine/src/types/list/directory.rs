@@ -1,12 +1,12 @@
 //! The chunks of a long list, stored in a two-level deque.
 //!
 //! ```text
-//! blocks   512 chunks │ 512 chunks │ … │ up to 512 chunks      either end may be partly filled
+//! blocks   128 chunks │ 128 chunks │ … │ up to 128 chunks      either end may be partly filled
 //! ```
 //!
 //! A single deque would double when full and move every entry. Here a push moves at most one
 //! block's entries, or the much shorter deque of blocks. Whole blocks are removed without visiting
-//! their chunks. Clones share the chunks copy-on-write.
+//! their chunks. Clones share the blocks and the chunks copy-on-write.
 
 use alloc::collections::VecDeque;
 use core::ops::{Index, IndexMut, Range};
@@ -16,13 +16,15 @@ use triomphe::Arc;
 use super::chunk::Chunk;
 
 /// Maximum number of chunks per block.
-const BLOCK_LEN_MAX: usize = 512;
+const BLOCK_LEN_MAX: usize = 128;
+
+type Block = VecDeque<Arc<Chunk>>;
 
 /// A sequence of chunks that supports insertion and removal at any index.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Directory {
     /// No block is empty.
-    blocks: VecDeque<VecDeque<Arc<Chunk>>>,
+    blocks: VecDeque<Arc<Block>>,
     len: usize,
 }
 
@@ -32,11 +34,11 @@ impl Directory {
     }
 
     pub fn front_mut(&mut self) -> Option<&mut Chunk> {
-        Some(Arc::make_mut(self.blocks.front_mut()?.front_mut()?))
+        Some(Arc::make_mut(Arc::make_mut(self.blocks.front_mut()?).front_mut()?))
     }
 
     pub fn back_mut(&mut self) -> Option<&mut Chunk> {
-        Some(Arc::make_mut(self.blocks.back_mut()?.back_mut()?))
+        Some(Arc::make_mut(Arc::make_mut(self.blocks.back_mut()?).back_mut()?))
     }
 
     pub fn get(&self, index: usize) -> Option<&Chunk> {
@@ -46,16 +48,18 @@ impl Directory {
     pub fn push_front(&mut self, chunk: Chunk) {
         self.len += 1;
         match self.blocks.front_mut() {
-            Some(first) if first.len() < BLOCK_LEN_MAX => first.push_front(Arc::new(chunk)),
-            _ => self.blocks.push_front(VecDeque::from([Arc::new(chunk)])),
+            Some(first) if first.len() < BLOCK_LEN_MAX => {
+                Arc::make_mut(first).push_front(Arc::new(chunk))
+            }
+            _ => self.blocks.push_front(Arc::new(Block::from([Arc::new(chunk)]))),
         }
     }
 
-    pub fn push_back(&mut self, chunk: Chunk) {
+    pub fn push_back(&mut self, chunk: impl Into<Arc<Chunk>>) {
         self.len += 1;
         match self.blocks.back_mut() {
-            Some(last) if last.len() < BLOCK_LEN_MAX => last.push_back(Arc::new(chunk)),
-            _ => self.blocks.push_back(VecDeque::from([Arc::new(chunk)])),
+            Some(last) if last.len() < BLOCK_LEN_MAX => Arc::make_mut(last).push_back(chunk.into()),
+            _ => self.blocks.push_back(Arc::new(Block::from([chunk.into()]))),
         }
     }
 
@@ -66,17 +70,17 @@ impl Directory {
         }
         let (mut block, mut offset) = self.locate(index);
         if self.blocks[block].len() == BLOCK_LEN_MAX {
-            let upper = self.blocks[block].split_off(BLOCK_LEN_MAX / 2);
-            self.blocks.insert(block + 1, upper);
+            let upper = self.block_mut(block).split_off(BLOCK_LEN_MAX / 2);
+            self.blocks.insert(block + 1, Arc::new(upper));
             (block, offset) = self.locate(index);
         }
-        self.blocks[block].insert(offset, Arc::new(chunk));
+        self.block_mut(block).insert(offset, Arc::new(chunk));
         self.len += 1;
     }
 
     pub fn remove(&mut self, index: usize) -> Chunk {
         let (block, offset) = self.locate(index);
-        let chunk = self.blocks[block].remove(offset).expect("the index is in bounds");
+        let chunk = self.block_mut(block).remove(offset).expect("the index is in bounds");
         self.len -= 1;
         if self.blocks[block].is_empty() {
             self.blocks.remove(block);
@@ -98,17 +102,23 @@ impl Directory {
     }
 
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Chunk> {
-        self.blocks.iter().flatten().map(|chunk| &**chunk)
+        self.blocks.iter().flat_map(|block| block.iter()).map(|chunk| &**chunk)
     }
 
-    pub fn into_chunks(self) -> impl Iterator<Item = Chunk> {
-        self.blocks.into_iter().flatten().map(Arc::unwrap_or_clone)
+    pub fn into_chunks(self) -> impl Iterator<Item = Arc<Chunk>> {
+        self.blocks.into_iter().flat_map(Arc::unwrap_or_clone)
     }
 
     /// Returns the bytes of the chunks that are shared with a clone.
     pub fn shared_bytes(&self) -> usize {
-        let shared = self.blocks.iter().flatten().filter(|chunk| !chunk.is_unique());
+        let shared = self.blocks.iter().flat_map(|block| {
+            block.iter().filter(|chunk| !block.is_unique() || !chunk.is_unique())
+        });
         shared.map(|chunk| chunk.heap_bytes()).sum()
+    }
+
+    fn block_mut(&mut self, block: usize) -> &mut Block {
+        Arc::make_mut(&mut self.blocks[block])
     }
 
     fn split_off(&mut self, index: usize) -> Directory {
@@ -118,7 +128,7 @@ impl Directory {
         let (block, offset) = self.locate(index);
         let mut blocks = self.blocks.split_off(block);
         if offset > 0 {
-            let rest = blocks[0].split_off(offset);
+            let rest = Arc::new(Arc::make_mut(&mut blocks[0]).split_off(offset));
             self.blocks.push_back(core::mem::replace(&mut blocks[0], rest));
         }
         let removed = Directory { blocks, len: self.len - index };
@@ -139,14 +149,14 @@ impl Directory {
     fn merge_with_next(&mut self, block: usize) {
         let Some(next) = self.blocks.get(block + 1) else { return };
         if self.blocks[block].len() + next.len() <= BLOCK_LEN_MAX / 2 {
-            let mut next = self.blocks.remove(block + 1).expect("the next block exists");
-            self.blocks[block].append(&mut next);
+            let next = self.blocks.remove(block + 1).expect("the next block exists");
+            self.block_mut(block).extend(Arc::unwrap_or_clone(next));
         }
     }
 
     /// Returns a chunk's block and its index in that block. Scans from the nearer end.
     fn locate(&self, index: usize) -> (usize, usize) {
-        locate(index, self.len, self.blocks.len(), self.blocks.iter().map(VecDeque::len))
+        locate(index, self.len, self.blocks.len(), self.blocks.iter().map(|it| it.len()))
     }
 }
 
@@ -190,7 +200,7 @@ impl Index<usize> for Directory {
 impl IndexMut<usize> for Directory {
     fn index_mut(&mut self, index: usize) -> &mut Chunk {
         let (block, offset) = self.locate(index);
-        Arc::make_mut(&mut self.blocks[block][offset])
+        Arc::make_mut(&mut self.block_mut(block)[offset])
     }
 }
 
@@ -229,7 +239,7 @@ mod tests {
 
     /// Returns the addresses of all chunk pointers.
     fn addresses(directory: &Directory) -> Vec<*const Arc<Chunk>> {
-        directory.blocks.iter().flatten().map(core::ptr::from_ref).collect()
+        directory.blocks.iter().flat_map(|block| block.iter()).map(core::ptr::from_ref).collect()
     }
 
     #[test]

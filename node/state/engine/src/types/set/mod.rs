@@ -82,17 +82,6 @@ impl Set {
         set_table.table.defragment(from, work)
     }
 
-    /// Returns a copy for a snapshot. It shares storage with the original, so it is fast at any
-    /// size, but it supports only iteration, not lookup or modification.
-    #[must_use]
-    pub fn snapshot_copy(&self) -> Set {
-        let repr = match &self.repr {
-            Repr::Table(set_table) => Repr::Table(Box::new(set_table.snapshot_copy())),
-            small => small.clone(),
-        };
-        Set { repr }
-    }
-
     /// Returns the number of members, including expired ones.
     #[inline]
     pub fn len(&self) -> usize {

@@ -24,13 +24,6 @@ impl SetTable {
         SetTable { table: Table::new(seed), encoding, expiry_index: None }
     }
 
-    /// See [`super::Set::snapshot_copy`].
-    pub fn snapshot_copy(&self) -> Self {
-        let expiry_index =
-            self.expiry_index.as_ref().map(|expiry_index| Box::new(expiry_index.snapshot_copy()));
-        SetTable { table: self.table.snapshot_copy(), expiry_index, ..*self }
-    }
-
     /// Returns whether any member has a TTL.
     pub fn is_timed(&self) -> bool {
         self.expiry_index.is_some()

@@ -90,11 +90,11 @@ proptest! {
         ],
     ) {
         let (mut set, mut model) = (Set::default(), Vec::new());
-        let mut snapshot = (set.snapshot_copy(), model.clone());
+        let mut snapshot = (set.clone(), model.clone());
         for (i, step) in steps.into_iter().enumerate() {
             if i % 70 == 69 {
                 prop_assert_eq!(members(&snapshot.0), snapshot.1);
-                snapshot = (set.snapshot_copy(), model.clone());
+                snapshot = (set.clone(), model.clone());
             }
             apply(&mut set, &mut model, step);
             prop_assert_eq!(set.len(), model.len());

@@ -24,11 +24,6 @@ impl LargeSortedSet {
         Box::new(LargeSortedSet { members: Members::new(hasher), tree: Tree::default() })
     }
 
-    /// See [`super::SortedSet::snapshot_copy`].
-    pub fn snapshot_copy(&self) -> Box<Self> {
-        Box::new(LargeSortedSet { members: self.members.snapshot_copy(), tree: self.tree.clone() })
-    }
-
     /// Inserts a member or updates its score. Returns the old score.
     pub fn insert(&mut self, sort_key: &SortKey<'_>) -> Option<f64> {
         let LargeSortedSet { members, tree } = self;

@@ -14,6 +14,7 @@
 use alloc::vec::Vec;
 
 use hashbrown::HashTable;
+use triomphe::Arc;
 
 use super::CURSOR_OMITTED_BITS;
 use crate::types::KeyHasher;
@@ -41,7 +42,8 @@ pub struct Members {
     /// `2^directory_bits` entries, each the number of a table.
     directory: Vec<u32>,
     directory_bits: u32,
-    tables: Vec<Table>,
+    /// Clones share the tables copy-on-write.
+    tables: Vec<Arc<Table>>,
     /// Number of index entries moved by resizing and splitting.
     #[cfg(test)]
     moved: usize,
@@ -57,6 +59,13 @@ struct Table {
 impl Members {
     /// See [`Records::defragment`].
     pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {
+        // The tables of a large index fill whole pages.
+        if let (0, [only]) = (from, &mut self.tables[..])
+            && only.is_unique()
+        {
+            work.charge_move(only.ids.allocation_size());
+            *only = Arc::new(Table::clone(only));
+        }
         self.records.defragment(from, work)
     }
 
@@ -67,7 +76,7 @@ impl Members {
             free: Segments::default(),
             directory: alloc::vec![0],
             directory_bits: 0,
-            tables: alloc::vec![Table { prefix_bits: 0, ids: HashTable::new() }],
+            tables: alloc::vec![Arc::new(Table { prefix_bits: 0, ids: HashTable::new() })],
             #[cfg(test)]
             moved: 0,
         }
@@ -75,12 +84,6 @@ impl Members {
 
     pub fn len(&self) -> usize {
         self.records.len() - self.free.len()
-    }
-
-    /// Returns a copy for a snapshot that shares the records and has no index, so it supports only
-    /// reading by ID.
-    pub fn snapshot_copy(&self) -> Self {
-        Members { records: self.records.clone(), ..Members::new(self.hasher.clone()) }
     }
 
     #[inline]
@@ -120,7 +123,7 @@ impl Members {
         }
         let Members { hasher, records, tables, .. } = self;
         let rehash = |id: &MemberId| table_hash(hash_of(hasher, records, *id));
-        tables[table].ids.insert_unique(table_hash(hash), id, rehash);
+        Arc::make_mut(&mut tables[table]).ids.insert_unique(table_hash(hash), id, rehash);
         id
     }
 
@@ -128,7 +131,8 @@ impl Members {
     pub fn remove(&mut self, id: MemberId) {
         let hash = hash_of(&self.hasher, &self.records, id);
         let table = self.table_of(hash);
-        let found = self.tables[table].ids.find_entry(table_hash(hash), |other| *other == id);
+        let ids = &mut Arc::make_mut(&mut self.tables[table]).ids;
+        let found = ids.find_entry(table_hash(hash), |other| *other == id);
         found.expect("a stored member is in the index").remove();
         self.records.vacate(id.0 as usize);
         self.free.push(id);
@@ -195,8 +199,8 @@ impl Members {
         let id =
             u32::try_from(self.records.len()).expect("a sorted set has fewer than 2^32 members");
         self.records.push(size, |record| {
-            record.extend_from_slice(&score);
-            record.extend_from_slice(bytes);
+            record[..SCORE_BYTES].copy_from_slice(&score);
+            record[SCORE_BYTES..].copy_from_slice(bytes);
         });
         MemberId(id)
     }
@@ -226,8 +230,8 @@ impl Members {
             });
         }
         let sibling = self.tables.len() as u32;
-        self.tables[table] = Table { prefix_bits: bits, ids: low };
-        self.tables.push(Table { prefix_bits: bits, ids: high });
+        self.tables[table] = Arc::new(Table { prefix_bits: bits, ids: low });
+        self.tables.push(Arc::new(Table { prefix_bits: bits, ids: high }));
         for (index, entry) in self.directory.iter_mut().enumerate() {
             if *entry as usize == table && (index >> (self.directory_bits - bits)) & 1 == 1 {
                 *entry = sibling;

@@ -129,17 +129,6 @@ impl SortedSet {
         large.members.defragment(from, work)
     }
 
-    /// Returns a copy for a snapshot. It shares storage with the original, so it is fast at any
-    /// size, but it supports only iteration, not lookup or modification.
-    #[must_use]
-    pub fn snapshot_copy(&self) -> SortedSet {
-        let repr = match &self.repr {
-            Repr::Compact(compact) => Repr::Compact(compact.clone()),
-            Repr::Large(large) => Repr::Large(large.snapshot_copy()),
-        };
-        SortedSet { repr }
-    }
-
     pub fn len(&self) -> usize {
         match &self.repr {
             Repr::Compact(compact) => compact.len(),

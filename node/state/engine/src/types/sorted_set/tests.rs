@@ -69,11 +69,11 @@ proptest! {
         let limits = limits(listpack_entries_max);
         let mut set = SortedSet::default();
         let mut model = Model::new();
-        let mut snapshot = (set.snapshot_copy(), model.clone());
+        let mut snapshot = (set.clone(), model.clone());
         for (i, op) in ops.into_iter().enumerate() {
             if i % 100 == 99 {
                 assert_same_order(&snapshot.0, &snapshot.1);
-                snapshot = (set.snapshot_copy(), model.clone());
+                snapshot = (set.clone(), model.clone());
             }
             match op {
                 Op::Insert(member, score) => {

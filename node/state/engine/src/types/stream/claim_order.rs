@@ -2,14 +2,13 @@
 //! without an owner) first, then by oldest delivery time.
 //!
 //! Sorting a large pending entries list on every claim would be slow. A group therefore builds this
-//! index on first use and maintains it afterwards; other groups pay one word. The index is derived
-//! state, so snapshots and clones omit it.
+//! index on first use and maintains it afterwards. The index is derived state, so snapshots omit
+//! it.
 
-use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::{Group, Stream, StreamId};
+use crate::types::CowSet;
 
 /// The sort key of a pending entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,19 +20,12 @@ pub(super) enum ClaimKey {
 }
 
 /// The pending entries in claim order, if the index has been built.
-#[derive(Debug, Default)]
-#[allow(clippy::box_collection, reason = "an absent set takes one word instead of three")]
-pub(super) struct ClaimOrder(Option<Box<BTreeSet<(ClaimKey, StreamId)>>>);
-
-impl Clone for ClaimOrder {
-    fn clone(&self) -> Self {
-        ClaimOrder::default()
-    }
-}
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClaimOrder(Option<CowSet<(ClaimKey, StreamId)>>);
 
 impl FromIterator<(ClaimKey, StreamId)> for ClaimOrder {
     fn from_iter<I: IntoIterator<Item = (ClaimKey, StreamId)>>(entries: I) -> Self {
-        ClaimOrder(Some(Box::new(entries.into_iter().collect())))
+        ClaimOrder(Some(entries.into_iter().collect()))
     }
 }
 
@@ -56,7 +48,7 @@ impl ClaimOrder {
     }
 
     pub fn len(&self) -> usize {
-        self.0.as_ref().map_or(0, |index| index.len())
+        self.0.as_ref().map_or(0, CowSet::len)
     }
 
     /// Iterates over the entries last delivered at or before `latest_ms`.
@@ -156,7 +148,6 @@ mod tests {
     }
 
     proptest! {
-        /// A clone has no index and rebuilds it, which gives the reference order.
         #[test]
         fn maintained_order_matches_rebuilt_order(
             steps in prop::collection::vec((0..9, 1..12_u64, 0..3_usize, 0..50_i64), 1..80)
@@ -180,7 +171,9 @@ mod tests {
                         }
                     }
                 }
-                let expected = stream.clone().claimable(b"g", at_ms, 4);
+                let mut rebuilt = stream.clone();
+                rebuilt.reset_claim_orders();
+                let expected = rebuilt.claimable(b"g", at_ms, 4);
                 prop_assert_eq!(stream.claimable(b"g", at_ms, 4), expected);
             }
         }

@@ -5,24 +5,22 @@
 //! cannot observe. An entry released by `XNACK` ([`Group::release`]) has no owner until a consumer
 //! claims it.
 
-use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::vec::Vec;
-use core::cell::Cell;
 use core::ops::RangeBounds;
+use core::sync::atomic::AtomicI64;
+use core::sync::atomic::Ordering::Relaxed;
+
+use triomphe::Arc;
 
 use super::StreamId;
 use super::claim_order::{ClaimKey, ClaimOrder};
-use crate::types::LazyFreeable;
+use crate::types::segments::Segments;
+use crate::types::{CowMap, CowSet, LazyFreeable};
 
 /// The owner of a released entry.
 const NO_OWNER: u32 = u32::MAX;
 
 /// The delivery count saturates here.
 pub const DELIVERIES_MAX: u64 = i64::MAX as u64;
-
-/// Estimated memory of a B-tree relative to the size of its elements.
-const BTREE_OVERHEAD_FACTOR: usize = 2;
 
 /// A delivered entry that was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,15 +41,36 @@ impl Pending {
 
 #[derive(Clone, Debug)]
 pub struct Consumer {
-    name: Box<[u8]>,
+    name: Arc<[u8]>,
     /// Time of the last logged attempt to read or claim, in milliseconds since the Unix epoch.
     pub seen_at_ms: i64,
     /// Time of the last attempt that this node has answered without a log entry, or `i64::MIN`. It
     /// is not part of the replicated state.
-    pub polled_at_ms: Cell<i64>,
+    pub polled_at_ms: PollTime,
     /// Time of the last successful read or claim, or -1.
     pub active_at_ms: i64,
-    pending: BTreeSet<StreamId>,
+    pending: CowSet<StreamId>,
+}
+
+/// A time that reads may set. It is atomic only because clones, which another thread may drop, share
+/// their consumers.
+#[derive(Debug)]
+pub struct PollTime(AtomicI64);
+
+impl PollTime {
+    pub fn get(&self) -> i64 {
+        self.0.load(Relaxed)
+    }
+
+    pub fn set(&self, at_ms: i64) {
+        self.0.store(at_ms, Relaxed);
+    }
+}
+
+impl Clone for PollTime {
+    fn clone(&self) -> Self {
+        PollTime(AtomicI64::new(self.get()))
+    }
 }
 
 impl Consumer {
@@ -60,14 +79,14 @@ impl Consumer {
     }
 
     /// The ids of its pending entries, in ascending order.
-    pub fn pending(&self) -> &BTreeSet<StreamId> {
+    pub fn pending(&self) -> &CowSet<StreamId> {
         &self.pending
     }
 }
 
 impl LazyFreeable for Consumer {
     fn allocation_count(&self) -> usize {
-        1 + self.pending.len() / 8
+        1 + self.pending.len() / 12
     }
 }
 
@@ -83,14 +102,14 @@ pub struct Group {
     pub last_id: StreamId,
     /// How many entries the group has read since the stream was created, if that is known.
     pub entries_read: Option<i64>,
-    pending: BTreeMap<StreamId, Pending>,
+    pending: CowMap<StreamId, Pending>,
     released: Released,
     /// Lazily built index of the pending entries, in the order in which they become claimable.
     claim_order: ClaimOrder,
     /// Consumer slots. Those of removed consumers are `None` and listed in `free_slots`.
-    consumers: Vec<Option<Consumer>>,
-    free_slots: Vec<u32>,
-    by_name: BTreeMap<Box<[u8]>, u32>,
+    consumers: Segments<Option<Consumer>>,
+    free_slots: Segments<u32>,
+    by_name: CowMap<Arc<[u8]>, u32>,
     /// The total length of the consumers' names.
     name_bytes: usize,
 }
@@ -98,8 +117,8 @@ pub struct Group {
 /// The pending entries without an owner, in release order.
 #[derive(Clone, Debug, Default)]
 struct Released {
-    positions: BTreeMap<StreamId, u64>,
-    order: BTreeMap<u64, StreamId>,
+    positions: CowMap<StreamId, u64>,
+    order: CowMap<u64, StreamId>,
 }
 
 impl Released {
@@ -126,7 +145,7 @@ impl Group {
     }
 
     /// The pending entries, in ascending order of their ids.
-    pub fn pending(&self) -> &BTreeMap<StreamId, Pending> {
+    pub fn pending(&self) -> &CowMap<StreamId, Pending> {
         &self.pending
     }
 
@@ -145,7 +164,7 @@ impl Group {
 
     pub fn consumer_mut(&mut self, name: &[u8]) -> Option<&mut Consumer> {
         let slot = *self.by_name.get(name)?;
-        self.consumers[slot as usize].as_mut()
+        self.consumers.get_mut(slot as usize).as_mut()
     }
 
     /// Returns the owner of a pending entry, or `None` if it was released.
@@ -159,7 +178,7 @@ impl Group {
     }
 
     fn consumer_at(&self, slot: u32) -> &Consumer {
-        self.consumers[slot as usize].as_ref().expect("a slot in use has its consumer")
+        self.consumers.get(slot as usize).as_ref().expect("a slot in use has its consumer")
     }
 
     /// Creates a consumer. Returns false if the name is taken.
@@ -170,16 +189,16 @@ impl Group {
         let consumer = Consumer {
             name: name.into(),
             seen_at_ms: now_ms,
-            polled_at_ms: Cell::new(i64::MIN),
+            polled_at_ms: PollTime(AtomicI64::new(i64::MIN)),
             active_at_ms: -1,
-            pending: BTreeSet::new(),
+            pending: CowSet::default(),
         };
         let slot = self.free_slots.pop().unwrap_or_else(|| {
             self.consumers.push(None);
             self.consumers.len() as u32 - 1
         });
-        self.consumers[slot as usize] = Some(consumer);
-        self.by_name.insert(name.into(), slot);
+        self.by_name.insert(consumer.name.clone(), slot);
+        *self.consumers.get_mut(slot as usize) = Some(consumer);
         self.name_bytes += name.len();
         true
     }
@@ -188,19 +207,20 @@ impl Group {
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<Consumer> {
         let slot = self.by_name.remove(name)?;
         self.name_bytes -= name.len();
-        let consumer = self.consumers[slot as usize].take().expect("a named slot is in use");
+        let consumer =
+            self.consumers.get_mut(slot as usize).take().expect("a named slot is in use");
         self.free_slots.push(slot);
-        for id in &consumer.pending {
+        for id in consumer.pending.iter() {
             self.remove_from_claim_order(*id);
             self.pending.remove(id);
         }
         Some(consumer)
     }
 
-    /// Estimates the number of allocations. Pending entries are in two trees whose nodes hold eight
-    /// elements on average.
+    /// Estimates the number of allocations. Pending entries are in two trees whose nodes hold about
+    /// 24 elements in two allocations.
     pub(super) fn allocation_count(&self) -> usize {
-        1 + self.pending.len() / 4 + self.consumers.len()
+        1 + self.pending.len() / 6 + self.consumers.len()
     }
 
     /// Assigns an entry to an existing consumer, replacing any previous owner.
@@ -237,7 +257,7 @@ impl Group {
     }
 
     fn owner_mut(&mut self, slot: u32) -> &mut Consumer {
-        self.consumers[slot as usize].as_mut().expect("a slot in use has its consumer")
+        self.consumers.get_mut(slot as usize).as_mut().expect("a slot in use has its consumer")
     }
 
     /// Records another delivery of a pending entry to its owner.
@@ -309,13 +329,13 @@ impl Group {
     /// Estimates the heap memory used, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let pending = size_of::<(StreamId, Pending)>() + size_of::<StreamId>();
-        let names = 2 * self.name_bytes;
         let slots = self.consumers.len() * size_of::<Option<Consumer>>();
-        let by_name = self.by_name.len() * size_of::<(Box<[u8]>, u32)>();
+        let by_name = self.by_name.len() * size_of::<(Arc<[u8]>, u32)>();
         let released = 2 * self.released.order.len() * size_of::<(StreamId, u64)>();
         let order = self.claim_order.len() * size_of::<(ClaimKey, StreamId)>();
-        BTREE_OVERHEAD_FACTOR * (self.pending.len() * pending + by_name + released + order)
+        // The nodes of the trees are about three quarters full.
+        (self.pending.len() * pending + by_name + released + order) * 4 / 3
             + slots
-            + names
+            + self.name_bytes
     }
 }

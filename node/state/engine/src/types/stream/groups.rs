@@ -1,11 +1,13 @@
 //! The consumer groups of a stream, and their references to its entries.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+
+use triomphe::Arc;
 
 use super::claim_order::ClaimOrder;
 use super::{Group, Stream, StreamId};
+use crate::types::CowMap;
 
 /// How deleting stream entries treats references in consumer groups' pending entries lists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +27,7 @@ pub(super) struct Groups(Option<Box<GroupMap>>);
 
 #[derive(Clone, Debug, Default)]
 struct GroupMap {
-    by_name: BTreeMap<Box<[u8]>, Group>,
+    by_name: CowMap<Arc<[u8]>, Group>,
     /// The sum of [`group_bytes`] over all groups except `last_borrowed`.
     counted_bytes: usize,
     /// The name of the only group that may change, or be added or removed.
@@ -39,7 +41,7 @@ impl GroupMap {
     }
 
     /// Returns the map for a change to the group called `name`.
-    fn for_change(&mut self, name: &[u8]) -> &mut BTreeMap<Box<[u8]>, Group> {
+    fn for_change(&mut self, name: &[u8]) -> &mut CowMap<Arc<[u8]>, Group> {
         if self.last_borrowed != name {
             self.counted_bytes += self.last_borrowed_bytes();
             self.last_borrowed = name.to_vec();
@@ -50,7 +52,7 @@ impl GroupMap {
 }
 
 fn group_bytes(name: &[u8], group: &Group) -> usize {
-    name.len() + group.memory_bytes() + 2 * size_of::<(Box<[u8]>, Group)>()
+    name.len() + group.memory_bytes() + 2 * size_of::<(Arc<[u8]>, Group)>()
 }
 
 impl Groups {
@@ -60,11 +62,12 @@ impl Groups {
 
     fn change_all(&mut self, mut change: impl FnMut(&mut Group)) {
         let Some(map) = &mut self.0 else { return };
-        let sizes = map.by_name.iter_mut().map(|(name, group)| {
+        let mut bytes = 0;
+        map.by_name.for_each_mut(|name, group| {
             change(group);
-            group_bytes(name, group)
+            bytes += group_bytes(name, group);
         });
-        map.counted_bytes = sizes.sum::<usize>() - map.last_borrowed_bytes();
+        map.counted_bytes = bytes - map.last_borrowed_bytes();
     }
 }
 

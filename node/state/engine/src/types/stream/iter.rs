@@ -1,11 +1,10 @@
 //! Forward and backward iterators over a range of stream entries.
 
-use alloc::collections::btree_map::{BTreeMap, Range};
-
 use triomphe::Arc;
 
 use super::StreamId;
 use super::node::{Entry, Node};
+use crate::types::cow_map::{CowMap, Range};
 
 /// Iterates in ascending order of ID.
 pub type Forwards<'a> = Cursor<'a, false>;
@@ -24,13 +23,12 @@ pub struct Cursor<'a, const IS_REVERSED: bool> {
 
 impl<'a, const IS_REVERSED: bool> Cursor<'a, IS_REVERSED> {
     pub(super) fn new(
-        nodes: &'a BTreeMap<StreamId, Arc<Node>>,
+        nodes: &'a CowMap<StreamId, Arc<Node>>,
         start: StreamId,
         end: StreamId,
     ) -> Self {
         let from = nodes.range(..=start).next_back().map_or(start, |(&master, _)| master);
-        // `BTreeMap::range` panics if the end precedes the start.
-        Cursor { nodes: nodes.range(from..=end.max(from)), current: None, start, end }
+        Cursor { nodes: nodes.range(from..=end), current: None, start, end }
     }
 }
 

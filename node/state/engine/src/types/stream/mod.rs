@@ -42,12 +42,12 @@ pub use producers::Producers;
 pub use trim::{RemovedEntries, Threshold, TrimOptions};
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use core::ops::Bound;
 
 use triomphe::Arc;
 
 use self::groups::Groups;
+use super::CowMap;
 use super::packed::Element;
 use crate::settings::Settings;
 
@@ -83,8 +83,7 @@ impl StreamLimits {
 
 #[derive(Clone, Debug, Default)]
 pub struct Stream {
-    /// Clones share the nodes copy-on-write.
-    nodes: BTreeMap<StreamId, Arc<Node>>,
+    nodes: CowMap<StreamId, Arc<Node>>,
     len: u64,
     last_id: StreamId,
     first_id: StreamId,
@@ -139,11 +138,6 @@ impl Stream {
         let map = self.nodes.len() * size_of::<(StreamId, Node)>() * 3 / 2;
         let producers = self.producers.as_ref().map_or(0, |all| all.memory_bytes());
         self.node_bytes + map + self.groups.memory_bytes() + producers
-    }
-
-    /// Estimates the memory that a clone allocates, in bytes.
-    pub fn clone_bytes(&self) -> usize {
-        self.memory_bytes() - self.node_bytes
     }
 
     pub fn allocation_count(&self) -> usize {
@@ -215,28 +209,44 @@ impl Stream {
         limits: StreamLimits,
     ) {
         // A node whose master ID is not below `id` has no live entries, and would hide the new one.
-        while let Some(last) = self.nodes.last_entry().filter(|last| *last.key() >= id) {
-            self.node_bytes -= last.remove().heap_bytes();
-        }
-        if let Some(mut last) = self.nodes.last_entry() {
-            let master = *last.key();
-            let old_bytes = last.get().heap_bytes();
-            let node = Arc::make_mut(last.get_mut());
-            let is_full = limits.are_reached_by(node, bytes);
-            if is_full {
-                node.shrink_to_fit();
-            } else {
-                node.push(master, id, pairs.clone());
+        while let Some((&master, _)) = self.nodes.last_key_value() {
+            if master >= id {
+                self.take_node(master);
+                continue;
             }
-            self.node_bytes = self.node_bytes - old_bytes + node.heap_bytes();
+            let is_full = self.change_node(master, |node| {
+                let is_full = limits.are_reached_by(node, bytes);
+                if is_full {
+                    node.shrink_to_fit();
+                } else {
+                    node.push(master, id, pairs.clone());
+                }
+                is_full
+            });
             if !is_full {
                 return;
             }
+            break;
         }
         let mut node = Node::new(pairs.clone().map(|(field, _)| field));
         node.push(id, id, pairs);
         self.node_bytes += node.heap_bytes();
         self.nodes.insert(id, Arc::new(node));
+    }
+
+    /// Modifies a node and updates `node_bytes`. Copying a shared node can change its size too.
+    fn change_node<T>(&mut self, master: StreamId, change: impl FnOnce(&mut Node) -> T) -> T {
+        let node = self.nodes.get_mut(&master).expect("the node exists");
+        self.node_bytes -= node.heap_bytes();
+        let result = change(Arc::make_mut(node));
+        self.node_bytes += node.heap_bytes();
+        result
+    }
+
+    fn take_node(&mut self, master: StreamId) -> Arc<Node> {
+        let node = self.nodes.remove(&master).expect("the node exists");
+        self.node_bytes -= node.heap_bytes();
+        node
     }
 
     /// Iterates over the nodes with their master IDs.
@@ -306,12 +316,12 @@ impl Stream {
 
     /// Deletes an entry without updating `first_id` or `max_deleted_id`.
     fn delete_entry(&mut self, id: StreamId) -> bool {
-        let Some((&master, node)) = self.nodes.range_mut(..=id).next_back() else { return false };
+        let Some((&master, node)) = self.nodes.range(..=id).next_back() else { return false };
         let Some(offset) = node.find(master, id) else { return false };
-        Arc::make_mut(node).delete(offset);
-        if node.live_count() == 0 {
-            self.node_bytes -= node.heap_bytes();
-            self.nodes.remove(&master);
+        if node.live_count() == 1 {
+            self.take_node(master);
+        } else {
+            self.change_node(master, |node| node.delete(offset));
         }
         self.len -= 1;
         true

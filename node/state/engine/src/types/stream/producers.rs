@@ -5,10 +5,13 @@
 //! while it is among the producer's most recent IIDs.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+use triomphe::Arc;
+
 use super::StreamId;
+use crate::types::{CowMap, CowSet};
 
 /// Default retention of an IID, in seconds.
 const DEFAULT_DURATION_S: u64 = 100;
@@ -18,13 +21,13 @@ const DEFAULT_IIDS_MAX: usize = 100;
 const IDLE_REMOVALS_MAX: usize = 2;
 
 /// The idempotent producers of a stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Producers {
     duration_s: u64,
     iids_max: usize,
-    by_name: BTreeMap<Box<[u8]>, Producer>,
+    by_name: CowMap<Arc<[u8]>, Arc<Producer>>,
     /// Each producer's newest entry, for finding idle producers.
-    newest: BTreeSet<(StreamId, Box<[u8]>)>,
+    newest: CowSet<(StreamId, Arc<[u8]>)>,
     /// The sum of [`name_bytes`] over the producers and their IIDs.
     name_bytes: usize,
     /// Total number of IIDs ever recorded.
@@ -58,8 +61,8 @@ impl Default for Producers {
         Producers {
             duration_s: DEFAULT_DURATION_S,
             iids_max: DEFAULT_IIDS_MAX,
-            by_name: BTreeMap::new(),
-            newest: BTreeSet::new(),
+            by_name: CowMap::default(),
+            newest: CowSet::default(),
             name_bytes: 0,
             added: 0,
             duplicates: 0,
@@ -81,8 +84,7 @@ impl Producers {
     /// Sets the retention limits. Changing them discards all recorded IIDs.
     pub fn configure(&mut self, duration_s: u64, iids_max: usize) {
         if (duration_s, iids_max) != (self.duration_s, self.iids_max) {
-            self.by_name.clear();
-            self.newest.clear();
+            (self.by_name, self.newest) = (CowMap::default(), CowSet::default());
             self.name_bytes = 0;
             (self.duration_s, self.iids_max) = (duration_s, iids_max);
         }
@@ -99,7 +101,7 @@ impl Producers {
         self.remove_idle_producers(now_ms);
         self.added = self.added.wrapping_add(1);
         self.insert(producer, iid, id);
-        let history = self.by_name.get_mut(producer).expect("the producer was just inserted");
+        let history = Arc::make_mut(self.by_name.get_mut(producer).expect("it was just inserted"));
         let oldest_ms = now_ms.saturating_sub(self.duration_s * 1000);
         while let Some(oldest) = history.order.front()
             && (history.order.len() > self.iids_max || history.entries[oldest].ms <= oldest_ms)
@@ -117,10 +119,11 @@ impl Producers {
 
     /// Appends an IID to its producer's history.
     fn insert(&mut self, producer: &[u8], iid: &[u8], id: StreamId) {
-        let history = self.by_name.entry(producer.into()).or_insert_with(|| {
+        if !self.by_name.contains_key(producer) {
             self.name_bytes += name_bytes(producer);
-            Producer::default()
-        });
+            self.by_name.insert(producer.into(), Arc::default());
+        }
+        let history = Arc::make_mut(self.by_name.get_mut(producer).expect("the producer exists"));
         if history.entries.insert(iid.into(), id).is_some() {
             // The IID had expired but was not removed yet.
             history.order.retain(|other| **other != *iid);
@@ -147,19 +150,17 @@ impl Producers {
             return false;
         }
         self.name_bytes += name_bytes(name) + producer.iid_bytes();
-        self.by_name.insert(name.into(), producer);
+        self.by_name.insert(name.into(), Arc::new(producer));
         self.newest.insert((newest, name.into()))
     }
 
     /// Removes a few producers whose IIDs have all expired.
     fn remove_idle_producers(&mut self, now_ms: u64) {
         for _ in 0..IDLE_REMOVALS_MAX {
-            match self.newest.first() {
-                Some((id, _)) if !self.is_retained(*id, now_ms) => {}
-                _ => return,
-            }
-            let (_, producer) = self.newest.pop_first().expect("the set is not empty");
-            self.remove(&producer);
+            let idle = self.newest.first().filter(|(id, _)| !self.is_retained(*id, now_ms));
+            let Some(idle) = idle.cloned() else { return };
+            self.newest.remove(&idle);
+            self.remove(&idle.1);
         }
     }
 
@@ -175,7 +176,7 @@ impl Producers {
 
     /// Returns the number of producers and of IIDs that are still retained.
     pub fn counts(&self, now_ms: u64) -> (usize, usize) {
-        let iids = |producer: &Producer| {
+        let iids = |producer: &Arc<Producer>| {
             producer.entries.values().filter(|id| self.is_retained(**id, now_ms)).count()
         };
         let sizes = self.by_name.values().map(iids).filter(|iids| *iids > 0);

@@ -101,12 +101,6 @@ impl Stream {
         trimmed
     }
 
-    fn take_node(&mut self, master: StreamId) -> Arc<Node> {
-        let node = self.nodes.remove(&master).expect("the node exists");
-        self.node_bytes -= node.heap_bytes();
-        node
-    }
-
     /// Removes the groups' references to all entries of a node, unless they are to be kept.
     fn remove_node_references(
         &mut self,
@@ -132,30 +126,30 @@ impl Stream {
         options: TrimOptions,
         removed_ids: &mut Vec<StreamId>,
     ) -> u64 {
-        let mut trimmed = 0;
-        let node = Arc::make_mut(self.nodes.get_mut(&master).expect("the node exists"));
-        let mut offset = node.start_offset();
-        let first = removed_ids.len();
-        while offset < node.end_offset() {
-            let (entry, next) = node.read(master, offset);
-            let (id, deleted) = (entry.id, entry.is_deleted());
-            let is_kept = match options.threshold {
-                Threshold::Length(max_len) => self.len <= max_len,
-                Threshold::Id(bound) => id >= bound && !deleted,
-            };
-            if is_kept {
-                break;
-            }
-            if !deleted {
-                node.delete(offset);
-                self.len -= 1;
-                trimmed += 1;
-                if options.references == ReferencePolicy::Delete {
-                    removed_ids.push(id);
+        let (mut trimmed, len, first) = (0, self.len, removed_ids.len());
+        self.change_node(master, |node| {
+            let mut offset = node.start_offset();
+            while offset < node.end_offset() {
+                let (entry, next) = node.read(master, offset);
+                let (id, deleted) = (entry.id, entry.is_deleted());
+                let is_kept = match options.threshold {
+                    Threshold::Length(max_len) => len - trimmed <= max_len,
+                    Threshold::Id(bound) => id >= bound && !deleted,
+                };
+                if is_kept {
+                    break;
                 }
+                if !deleted {
+                    node.delete(offset);
+                    trimmed += 1;
+                    if options.references == ReferencePolicy::Delete {
+                        removed_ids.push(id);
+                    }
+                }
+                offset = next;
             }
-            offset = next;
-        }
+        });
+        self.len -= trimmed;
         removed_ids[first..].iter().for_each(|id| {
             self.acknowledge_in_all_groups(*id);
         });

@@ -14,9 +14,11 @@
 use alloc::vec::Vec;
 
 use hashbrown::HashTable;
+use triomphe::Arc;
 
 use crate::types::prefetch;
 use crate::types::size::INDEX_BYTES_PER_ELEMENT;
+use crate::work::WorkBudget;
 
 /// How many entries a part holds on average before one is split. A little less than 7/8 of a
 /// power of two, so that a part that was just split fits the smaller table.
@@ -28,7 +30,8 @@ const ENLARGE_INTERVAL: usize = PART_LOAD / 8;
 /// Entry numbers by key hash.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
-    parts: Vec<HashTable<u32>>,
+    /// Clones share the parts copy-on-write.
+    parts: Vec<Arc<HashTable<u32>>>,
     len: usize,
 }
 
@@ -48,10 +51,10 @@ impl Index {
             && let Some(table) = self.part_to_enlarge().and_then(|part| self.parts.get_mut(part))
             && table.capacity() < PART_LOAD * 3 / 2
         {
-            resize(table, 2 * PART_LOAD, &rehash);
+            resize(Arc::make_mut(table), 2 * PART_LOAD, &rehash);
         }
         let part = self.part_of(hash);
-        let table = &mut self.parts[part];
+        let table = self.part_mut(part);
         if table.len() == table.capacity() {
             resize(table, (2 * table.len()).max(3), &rehash);
         }
@@ -65,14 +68,14 @@ impl Index {
             let parts = numbers.div_ceil(PART_LOAD).next_power_of_two();
             // Leave slack, because entries are not spread perfectly evenly.
             let capacity = numbers / parts + if parts > 1 { PART_LOAD / 16 } else { 0 };
-            self.parts = (0..parts).map(|_| HashTable::with_capacity(capacity)).collect();
+            self.parts = (0..parts).map(|_| Arc::new(HashTable::with_capacity(capacity))).collect();
         }
     }
 
     /// Removes a number that is stored under `hash`.
     pub fn remove(&mut self, hash: u64, number: u32) {
         let part = self.part_of(hash);
-        let found = self.parts[part].find_entry(hash, |&found| found == number);
+        let found = self.part_mut(part).find_entry(hash, |&found| found == number);
         found.expect("every entry is indexed").remove();
         self.len -= 1;
     }
@@ -80,7 +83,7 @@ impl Index {
     /// Changes a number that is stored under `hash`.
     pub fn renumber(&mut self, hash: u64, from: u32, to: u32) {
         let part = self.part_of(hash);
-        let found = self.parts[part].find_mut(hash, |&found| found == from);
+        let found = self.part_mut(part).find_mut(hash, |&found| found == from);
         *found.expect("every entry is indexed") = to;
     }
 
@@ -91,12 +94,12 @@ impl Index {
         }
         if self.parts.len() > 1 {
             let last = self.parts.pop().expect("there are several parts");
-            let source = split_source(self.parts.len());
-            for number in last {
-                self.parts[source].insert_unique(rehash(number), number, |&number| rehash(number));
+            let source = self.part_mut(split_source(self.parts.len()));
+            for &number in &*last {
+                source.insert_unique(rehash(number), number, |&number| rehash(number));
             }
         } else if self.len < self.parts[0].capacity() / 8 {
-            self.parts[0].shrink_to(self.len * 2, |&number| rehash(number));
+            Arc::make_mut(&mut self.parts[0]).shrink_to(self.len * 2, |&number| rehash(number));
         }
     }
 
@@ -106,10 +109,25 @@ impl Index {
             [only] => only.allocation_size(),
             _ => self.len * INDEX_BYTES_PER_ELEMENT,
         };
-        self.parts.capacity() * size_of::<HashTable<u32>>() + tables
+        self.parts.capacity() * (size_of::<HashTable<u32>>() + 2 * size_of::<usize>()) + tables
     }
 
-    /// Prefetches the header of the part that holds `hash`.
+    /// Reallocates a small index, unless a clone shares it. The parts of a large one fill whole pages.
+    pub fn defragment(&mut self, work: &mut WorkBudget) {
+        if let [only] = &mut self.parts[..]
+            && only.is_unique()
+        {
+            work.charge_move(only.allocation_size());
+            *only = Arc::new(HashTable::clone(only));
+        }
+    }
+
+    #[inline]
+    fn part_mut(&mut self, part: usize) -> &mut HashTable<u32> {
+        Arc::make_mut(&mut self.parts[part])
+    }
+
+    /// Prefetches the pointer to the part that holds `hash`.
     #[inline]
     pub fn prefetch_part(&self, hash: u64) {
         prefetch(self.parts.as_ptr().wrapping_add(self.part_of(hash)));
@@ -146,35 +164,35 @@ impl Index {
     /// Adds a part, and moves the entries that now hash to it out of the part that is split.
     fn split(&mut self, rehash: &impl Fn(u32) -> u64) {
         let new_part = self.parts.len();
-        self.parts.push(HashTable::new());
+        self.parts.push(Arc::default());
         if new_part == 0 {
             return;
         }
         let source = split_source(new_part);
-        let old = core::mem::take(&mut self.parts[source]);
+        let old = sorted_numbers(&self.parts[source]);
         let capacity = if self.part_to_enlarge().is_some() { 2 * PART_LOAD } else { old.len() / 2 };
         for part in [source, new_part] {
-            self.parts[part] = HashTable::with_capacity(capacity);
+            self.parts[part] = Arc::new(HashTable::with_capacity(capacity));
         }
-        for number in sorted_numbers(old) {
+        for number in old {
             let hash = rehash(number);
             let part = self.part_of(hash);
-            self.parts[part].insert_unique(hash, number, |&number| rehash(number));
+            self.part_mut(part).insert_unique(hash, number, |&number| rehash(number));
         }
     }
 }
 
 /// Moves a part's entries into a new table with room for `capacity` entries.
 fn resize(part: &mut HashTable<u32>, capacity: usize, rehash: &impl Fn(u32) -> u64) {
-    for number in sorted_numbers(core::mem::replace(part, HashTable::with_capacity(capacity))) {
+    for number in sorted_numbers(&core::mem::replace(part, HashTable::with_capacity(capacity))) {
         part.insert_unique(rehash(number), number, |&number| rehash(number));
     }
 }
 
 /// Returns a part's entry numbers in ascending order, so that rehashing reads the records
 /// sequentially.
-fn sorted_numbers(part: HashTable<u32>) -> Vec<u32> {
-    let mut numbers: Vec<u32> = part.into_iter().collect();
+fn sorted_numbers(part: &HashTable<u32>) -> Vec<u32> {
+    let mut numbers: Vec<u32> = part.iter().copied().collect();
     numbers.sort_unstable();
     numbers
 }

@@ -39,15 +39,11 @@ impl<const WIDTH: usize> Table<WIDTH> {
         Table { hasher, index: Index::default(), records: Records::default() }
     }
 
-    /// Returns a copy for a snapshot that shares the records and has no index, so it supports only
-    /// access by entry number.
-    pub fn snapshot_copy(&self) -> Self {
-        let (hasher, index, records) = (self.hasher, Index::default(), self.records.clone());
-        Table { hasher, index, records }
-    }
-
     /// See [`Records::defragment`].
     pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {
+        if from == 0 {
+            self.index.defragment(work);
+        }
         self.records.defragment(from, work)
     }
 
@@ -97,7 +93,12 @@ impl<const WIDTH: usize> Table<WIDTH> {
         let number =
             u32::try_from(self.records.len()).expect("a table has fewer than 2^32 entries");
         let size = entry.iter().map(Encoded::len).sum();
-        self.records.push(size, |bytes| entry.iter().for_each(|element| element.append(bytes)));
+        self.records.push(size, |mut bytes| {
+            for element in entry {
+                element.write(bytes);
+                bytes = &mut bytes[element.len()..];
+            }
+        });
         let (hasher, records) = (self.hasher, &self.records);
         self.index.insert(hash, number, |number| hasher.hash_record(records.get(number as usize)));
     }
