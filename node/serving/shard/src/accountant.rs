@@ -6,7 +6,7 @@
 //! | data | The engine, on every write | [Eviction](crate::eviction), or `-OOM` |
 //! | clients | The gateway and the session table | Requests wait, then the largest clients are closed |
 //! | replication | The log and the backlog for Redis replicas | Writers wait; a follower gets a snapshot |
-//! | background | The snapshot or digest in progress | It starts again without copy-on-write |
+//! | background | The snapshot or digest in progress, and the undo log | It starts again without copy-on-write; writes become irreversible |
 //!
 //! `maxmemory` applies to the data alone. Memory that no class claims is *overhead*. Only
 //! fragmentation and overhead that has lasted reduce the room for data, so a buffer that this module
@@ -187,6 +187,11 @@ impl Accountant {
         bytes.min((self.disk_bytes() / 4).max(BUFFER_BYTES_MIN) as usize)
     }
 
+    /// The memory that the undo log of one entry may reserve, in bytes.
+    pub(crate) fn undo_bytes_max(&self) -> usize {
+        self.request_bytes_max().max(self.script_memory_limit())
+    }
+
     /// The maximum bytes of replies that one client may have buffered.
     #[inline]
     pub(crate) fn output_bytes_max(&self) -> usize {
@@ -322,7 +327,7 @@ impl Accountant {
     pub(crate) fn buffers(&self) -> BufferUsage {
         let mut usage = self.host.get().buffers();
         if let Ok(engine) = self.engine.try_metadata() {
-            usage.background_bytes += engine.pre_image_bytes();
+            usage.background_bytes += engine.pre_image_bytes() + engine.undo_bytes();
             usage.client_bytes += engine.sessions().stored_bytes();
         }
         usage

@@ -10,9 +10,9 @@
 //! [`EngineCell`] keeps them from being observed. There is one speculation at a time, and the tasks
 //! that need the committed state run between two of them.
 //!
-//! A request that is stopped is [undone](SpeculativeEntry::undo) in memory, unless that would have
-//! required a copy of a large value. In that case, and if the entry is rejected or overwritten, the
-//! node transfers its leadership and restarts in place from its snapshot and its committed log. With
+//! A request that is stopped is [undone](SpeculativeEntry::undo) in memory, and so is an entry that is
+//! rejected or overwritten. After an irreversible write, such as a flush, the node instead transfers
+//! its leadership and restarts in place from its snapshot and its committed log. With
 //! `persistence none` it receives the state of the next leader, so a batch waits until one could be
 //! elected.
 
@@ -78,8 +78,8 @@ struct FinishedEntry {
     effects: Effects,
 }
 
-/// An entry that is being executed. Dropping it reports the entry as not appended, and reloads the
-/// state if it has written.
+/// An entry that is being executed. Dropping it reports the entry as not appended, and rolls it
+/// back.
 pub(crate) struct Speculation {
     speculator: Rc<Speculator>,
     tag: u64,
@@ -244,6 +244,7 @@ impl Speculator {
             to_engine_stamp(stamp),
             interests(),
             script_bytes_max,
+            self.accountant.undo_bytes_max(),
         );
         Speculation { speculator: Rc::clone(self), tag, entry: Some(entry) }
     }
@@ -395,13 +396,18 @@ impl Speculator {
         }
     }
 
-    /// Returns to the committed state: at once if `entry` has not written, otherwise by a reload.
+    /// Returns to the committed state: in memory if possible, otherwise by a reload.
     fn roll_back(&self, entry: SpeculativeEntry, reason: &str) {
-        if !entry.has_written() {
-            entry.cancel(&mut self.engine.unchecked().borrow_mut());
-            return self.end_speculation();
+        let has_written = entry.has_written();
+        // A panic may have interrupted a write.
+        if std::thread::panicking() || !entry.cancel(&mut self.engine.unchecked().borrow_mut()) {
+            return self.reload(reason);
         }
-        self.reload(reason);
+        if has_written {
+            tracing::info!(reason, "undid uncommitted script writes");
+            self.accountant.invalidate();
+        }
+        self.end_speculation();
     }
 
     fn reload(&self, reason: &str) {

@@ -2,13 +2,15 @@
 
 use std::cell::RefCell;
 
+use quoris_engine::spec::{Arg, ArgKind, Flags, Group};
 use quoris_engine::{
-    Args, Engine, Interests, PayloadError, Rng, Run, SpeculativeEntry, Stamp, VERSION,
+    Args, Command, Engine, Interests, PayloadError, Rng, Run, SpeculativeEntry, Stamp, VERSION,
 };
 use quoris_resp::{Protocol, Span, Writer, encode_command, split_words};
 use quoris_types::Term;
 
-use crate::support::generate::{commands, request};
+use crate::support::allocator::measure;
+use crate::support::generate::{commands, request, request_with};
 use crate::support::session::{START_MS, Session};
 
 const TERM: u64 = 7;
@@ -33,12 +35,21 @@ fn engine() -> Engine {
 
 /// Executes `lines` as one entry. Returns the entry and its payload.
 fn execute(engine: &RefCell<Engine>, lines: &[&str]) -> (SpeculativeEntry, Vec<u8>) {
+    execute_with_limit(engine, lines, usize::MAX)
+}
+
+fn execute_with_limit(
+    engine: &RefCell<Engine>,
+    lines: &[&str],
+    undo_bytes_max: usize,
+) -> (SpeculativeEntry, Vec<u8>) {
     let mut entry = SpeculativeEntry::begin(
         &mut engine.borrow_mut(),
         Term(TERM),
         stamp(99),
         Interests::default(),
         1 << 20,
+        undo_bytes_max,
     );
     for line in lines {
         with_args(line, |args| {
@@ -145,14 +156,24 @@ fn run_random_write(entry: &mut SpeculativeEntry, engine: &RefCell<Engine>, rng:
     let mut writes = commands(&engine.borrow());
     writes.retain(|(_, command)| matches!(command.run, Run::Write(..)));
     let (container, command) = writes[rng.below(writes.len())];
+    let request = request(command, container, rng);
+    run_request(entry, engine, u16::from(rng.below(8) == 0), command, &request);
+}
+
+fn run_request(
+    entry: &mut SpeculativeEntry,
+    engine: &RefCell<Engine>,
+    db: u16,
+    command: &'static Command,
+    request: &[String],
+) {
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-    for arg in request(command, container, rng) {
+    for arg in request {
         spans.push(Span { start: bytes.len() as u32, len: arg.len() as u32 });
         bytes.extend_from_slice(arg.as_bytes());
     }
     let (args, mut reply) = (Args::new(&bytes, &spans), Vec::new());
     if engine.borrow().table().resolve_checked(&args).is_ok() {
-        let db = u16::from(rng.below(8) == 0);
         let _ = entry.run(
             engine,
             (db, None),
@@ -204,4 +225,178 @@ fn undone_transactions_leave_no_trace_in_the_state_the_effects_or_a_snapshot() {
         }
     }
     assert!(undone_count > 3000, "{undone_count}");
+}
+
+/// Creates a collection of each type with `len` elements of at least `padding` bytes. All entries of
+/// the stream are pending, and a tenth as many consumers and producers exist.
+fn session_with_collections(len: usize, padding: usize) -> Session {
+    const FILL: &str = "for n = ARGV[1], ARGV[2] do \
+        local element, name = 'e' .. n .. ('x'):rep(ARGV[3]), 'c' .. math.ceil(n / 10) \
+        redis.call('RPUSH', 'list', element) \
+        redis.call('SADD', 'set', element) \
+        redis.call('ZADD', 'zset', n, element) \
+        redis.call('HSET', 'hash', element, n) \
+        redis.call('HSETEX', 'timed', 'EX', 60 + n, 'FIELDS', 1, element, n) \
+        local id = redis.call('XADD', 'stream', n .. '-1', 'f', element) \
+        redis.call('XIDMPRECORD', 'stream', name, n, id) \
+        redis.call('XREADGROUP', 'GROUP', 'g', name, 'STREAMS', 'stream', '>') end";
+    let mut session = Session::new(1);
+    session.run_line("XGROUP CREATE stream g 0 MKSTREAM", false);
+    for first in (1..=len).step_by(5000) {
+        let last = len.min(first + 4999);
+        let reply = session.run_line(&format!("EVAL \"{FILL}\" 0 {first} {last} {padding}"), false);
+        assert!(!reply.contains("ERR"), "{reply}");
+    }
+    // This builds the claim order.
+    session.run_line("XREADGROUP GROUP g c1 COUNT 1 CLAIM 0 STREAMS stream >", false);
+    session.run_line("SET string 1 EX 50", false);
+    session
+}
+
+/// Generates a write that is likely to find its key and elements in [`session_with_collections`].
+fn write_to_collection(engine: &Engine, rng: &mut Rng) -> (&'static Command, Vec<String>) {
+    let mut writes = commands(engine);
+    writes.retain(|(_, it)| {
+        matches!(it.run, Run::Write(..))
+            && it.spec.key_specs[0].is_some()
+            && !it.spec.flags.has(Flags::INTERNAL)
+    });
+    let (container, command) = writes[rng.below(writes.len())];
+    let keys: &[_] = match command.spec.group {
+        Group::List => &["list", "list", "other"],
+        Group::Set => &["set", "set", "other"],
+        Group::SortedSet | Group::Geo => &["zset", "zset", "other"],
+        Group::Hash => &["hash", "timed"],
+        Group::Stream => &["stream"],
+        _ => &["list", "set", "zset", "hash", "timed", "stream", "string", "other"],
+    };
+    let choose = |arg: &Arg, rng: &mut Rng| {
+        let values: &[_] = match (arg.kind, arg.name) {
+            (ArgKind::Key, _) => keys,
+            (_, "member" | "element" | "pivot" | "field") => &["e1", "e2", "e100", "e2048", "new"],
+            (_, "group") => &["g"],
+            (_, "consumer") => &["c1", "c70", "new"],
+            (ArgKind::String, "id" | "start") => &["1-1", "2-1", "100-1", "2048-1", "*", ">"],
+            _ => return None,
+        };
+        Some(values[rng.below(values.len())])
+    };
+    (command, request_with(command, container, rng, &choose))
+}
+
+/// The lengths surround those at which a collection changes its encoding, fills a segment or splits
+/// its index. The follower sees only the entries that commit.
+#[test]
+fn canceled_entries_leave_no_trace_at_any_size() {
+    let rng = &mut Rng::new(1);
+    let short = [1, 32, 128, 129, 512, 2048, 2049, 3400, 3584, 7000].map(|len| (len, 0));
+    for (len, padding) in short.into_iter().chain([(65, 300), (130, 9000)]) {
+        let [leader, mut follower] =
+            [(); 2].map(|()| session_with_collections(len, padding).engine);
+        let leader = RefCell::new(leader);
+        for seed in 0..60 {
+            let stamp = Stamp { now_ms: START_MS + 2000 * seed, ..stamp(seed) };
+            let transactions: Vec<_> = (0..4)
+                .map(|_| {
+                    let writes = (0..=rng.below(6)).map(|_| write_to_collection(&follower, rng));
+                    writes.collect::<Vec<_>>()
+                })
+                .collect();
+            let stopped = rng.below(8);
+            let execute = || {
+                let (interests, bytes_max) = (Interests::default(), usize::MAX);
+                let mut entry = SpeculativeEntry::begin(
+                    &mut leader.borrow_mut(),
+                    Term(TERM),
+                    stamp,
+                    interests,
+                    bytes_max,
+                    bytes_max,
+                );
+                for (index, writes) in transactions.iter().enumerate() {
+                    entry.begin_atomic();
+                    writes.iter().for_each(|it| run_request(&mut entry, &leader, 0, it.0, &it.1));
+                    if index == stopped {
+                        assert!(entry.undo(&mut leader.borrow_mut()));
+                    }
+                    entry.end_atomic(&mut leader.borrow_mut());
+                }
+                let payload = entry.close(&mut leader.borrow_mut());
+                (entry, payload)
+            };
+            let requests: Vec<_> = transactions.iter().flatten().map(|it| &it.1).collect();
+            let context = format!("{len} elements, entry {seed}: {requests:?}");
+            // A clone has no spare capacity, so the first round can lower the count.
+            let mut bytes = vec![leader.borrow().data_bytes()];
+            for _ in 0..2 {
+                assert!(execute().0.cancel(&mut leader.borrow_mut()), "{context}");
+                bytes.push(leader.borrow().data_bytes());
+            }
+            assert!(bytes[0] >= bytes[1] && bytes[1] == bytes[2], "{bytes:?}, {context}");
+            assert_eq!(leader.borrow().undo_bytes(), 0);
+            if seed % 6 == 5 {
+                let (entry, payload) = execute();
+                entry.commit(&mut leader.borrow_mut());
+                assert_eq!(apply(&mut follower, TERM, stamp, &payload), Ok(false));
+            }
+            assert_eq!(leader.borrow().digest(), follower.digest(), "{context}");
+        }
+    }
+}
+
+#[test]
+fn reversible_write_to_one_element_allocates_little() {
+    const BYTES_MAX: usize = 128 << 10;
+    let engine = RefCell::new(session_with_collections(100_000, 0).engine);
+    let digest = engine.borrow().digest();
+    for write in [
+        "RPUSH list new",
+        "LMOVE list list LEFT RIGHT",
+        "LSET list 50000 new",
+        "LREM list 1 e50000",
+        "SADD set new",
+        "SPOP set",
+        "ZADD zset 7 new",
+        "ZINCRBY zset 5000 e7",
+        "ZPOPMIN zset",
+        "HSET hash new 1",
+        "HDEL hash e7",
+        "HEXPIRE timed 9 FIELDS 1 e7",
+        "HDEL timed e7",
+        "XADD stream MAXLEN 100000 * f v",
+        "XADD stream IDMP c7 new * f v",
+        "XACK stream g 70-1",
+        "XACKDEL stream g DELREF IDS 1 70-1",
+        "XNACK stream g FAIL IDS 1 70-1",
+        "XAUTOCLAIM stream g new 0 5000 COUNT 1",
+        "XREADGROUP GROUP g c7 COUNT 1 CLAIM 0 STREAMS stream >",
+        "RENAME zset other",
+        "EXPIRE stream 100",
+    ] {
+        let script = format!("EVAL \"return redis.call(unpack(ARGV))\" 0 {write}");
+        let ((entry, _), allocated) = measure(|| execute(&engine, &[&script]));
+        assert!(allocated.peak < BYTES_MAX, "{write}: {} bytes", allocated.peak);
+        assert!(entry.cancel(&mut engine.borrow_mut()), "{write}");
+    }
+    assert_eq!(engine.borrow().digest(), digest);
+}
+
+#[test]
+fn entry_is_irreversible_beyond_the_undo_log() {
+    for (line, undo_bytes_max, is_reversible) in [
+        ("LPOP list", 1 << 20, true),
+        ("LPOP list", 1 << 16, false),
+        ("DEL list", 1 << 16, true),
+        ("SET long 1", 1 << 20, true),
+        ("APPEND long 1", 1 << 20, false),
+        ("FLUSHDB", 1 << 20, false),
+    ] {
+        let mut session = session_with_collections(1000, 100);
+        session.run_line("SETRANGE long 20000 x", false);
+        let engine = RefCell::new(session.engine);
+        let lines = [line, r#"EVAL "redis.call('INCR', 'count')" 0"#];
+        let (entry, _) = execute_with_limit(&engine, &lines, undo_bytes_max);
+        assert!(engine.borrow().undo_bytes() > 0, "the script has its own savepoint");
+        assert_eq!(entry.cancel(&mut engine.borrow_mut()), is_reversible, "{line}");
+    }
 }

@@ -39,7 +39,7 @@ pub(crate) enum Phase {
     Executing,
     /// A speculative entry has yielded or is waiting to commit.
     Speculative,
-    /// A speculative entry was not committed. The node must reload its state.
+    /// A speculative entry was not committed and could not be undone. The node must reload its state.
     Invalid,
 }
 

@@ -48,6 +48,7 @@ impl<'e> Metadata<'e> {
         fn is_inside_record() -> bool;
         fn data_bytes() -> usize;
         fn pre_image_bytes() -> usize;
+        fn undo_bytes() -> usize;
         fn recorded_bytes() -> usize;
         fn charged_bytes() -> u64;
         fn key_bytes(db: u16, key: &[u8]) -> usize;

@@ -17,8 +17,13 @@
 //! The engine is borrowed only while a command runs. A script can therefore yield, and can call
 //! node commands that read the engine.
 //!
-//! A script or transaction starts with a [`Savepoint`]. If it is stopped, the entry returns there
-//! and continues with the next request.
+//! The first write takes a [`Savepoint`] and starts the keyspace's undo log. An entry that does not
+//! commit returns there. So does a script or transaction that is stopped, after which the recorded
+//! writes of the earlier requests are applied again, as on a follower. One undo log thus serves both
+//! cases, and each key is cloned once per entry.
+//!
+//! A write that the undo log does not cover discards the savepoint. The next script or transaction
+//! takes another one, so that it can still be stopped, but the entry can no longer be canceled.
 //!
 //! Source: script effects replication in Redis 5; Taleb et al., "Amazon `MemoryDB`", SIGMOD 2024.
 
@@ -50,6 +55,10 @@ use crate::settings::Settings;
 
 const FILTER_BITS: usize = 1 << 16;
 
+/// A savepoint is replaced once the writes that follow it have been applied again this often, so
+/// that a batch of many stopped requests does not take quadratic time.
+const REAPPLICATIONS_MAX: u32 = 2;
+
 /// The keys that an entry may have changed, in any database. It has false positives, but no false
 /// negatives.
 struct WrittenKeys {
@@ -75,9 +84,8 @@ impl WrittenKeys {
 
 /// An entry that has changed the engine although it is not committed.
 ///
-/// It ends with [`SpeculativeEntry::commit`], or with [`SpeculativeEntry::cancel`] if it has not
-/// written. An engine whose entry has written and is not committed must be discarded. No other
-/// entry may be applied in the meantime.
+/// It ends with [`SpeculativeEntry::commit`] or [`SpeculativeEntry::cancel`]. No other entry may be
+/// applied in the meantime.
 #[must_use = "the entry must be committed or canceled"]
 pub struct SpeculativeEntry {
     /// `None` only while a command runs.
@@ -88,8 +96,10 @@ pub struct SpeculativeEntry {
     /// The entry's stamp, with a time that is not before that of `base`.
     stamp: Stamp,
     payload: Vec<u8>,
-    /// The database that `payload` has selected.
-    db: u16,
+    /// The database that `payload` has selected, or `None` if the next write must select its own.
+    db: Option<u16>,
+    /// `None` before the first write, and if the keyspace's undo log lacks one.
+    savepoint: Option<Savepoint>,
     /// The nesting depth of transactions and scripts.
     atomic_depth: u32,
     /// Whether `payload` has a `MULTI` without its `EXEC`.
@@ -123,17 +133,26 @@ pub(crate) struct RequestWrites {
     pub(crate) unchecked_bytes: usize,
     /// A write has run out of memory after another one, so that all further ones fail.
     pub(crate) has_failed: bool,
-    /// `None` if the keyspace's undo log lacks one of the writes.
-    savepoint: Option<Savepoint>,
+    /// `None` outside of a script or transaction, and after it has been undone.
+    start: Option<RequestStart>,
 }
 
-/// The state of a [`SpeculativeEntry`] before a script or transaction.
+/// The position of a script or transaction in its entry.
+struct RequestStart {
+    payload_len: usize,
+    db: Option<u16>,
+    write_count: u64,
+    script_bytes_left: usize,
+}
+
+/// The state of a [`SpeculativeEntry`] at the start of the undo log.
 struct Savepoint {
     entry: EntryMark,
     payload_len: usize,
-    db: u16,
-    write_count: u64,
-    script_bytes_left: usize,
+    /// Whether it precedes all writes of the entry.
+    is_first: bool,
+    /// See [`REAPPLICATIONS_MAX`].
+    reapplications: u32,
     /// `None` while the cache is unchanged.
     scripts: Option<ScriptCache>,
 }
@@ -150,6 +169,11 @@ impl Engine {
         self.recorded_bytes
     }
 
+    /// The memory of a speculative entry's undo log, without what it shares with live values.
+    pub fn undo_bytes(&self) -> usize {
+        self.keyspace.undo_bytes()
+    }
+
     /// Whether a script is running that has written, and [cannot be undone](SpeculativeEntry::undo).
     pub fn has_irreversible_writes(&self) -> bool {
         self.has_irreversible_writes
@@ -158,14 +182,17 @@ impl Engine {
 
 impl SpeculativeEntry {
     /// Starts an entry of Raft term `term` that directly follows the last applied one. Its scripts
-    /// may add `script_bytes_max` to the payload; further writes fail with `-OOM`.
+    /// may add `script_bytes_max` to the payload; further writes fail with `-OOM`. Its undo log may
+    /// reserve `undo_bytes_max`; further writes are irreversible.
     pub fn begin(
         engine: &mut Engine,
         term: Term,
         stamp: Stamp,
         interests: Interests,
         script_bytes_max: usize,
+        undo_bytes_max: usize,
     ) -> Self {
+        engine.keyspace.limit_undo(undo_bytes_max);
         let base = engine.last_stamp;
         engine.begin_expiry_probe(stamp.now_ms);
         let mut payload = Vec::with_capacity(256);
@@ -179,7 +206,8 @@ impl SpeculativeEntry {
             base,
             stamp: engine.last_stamp,
             payload,
-            db: 0,
+            db: Some(0),
+            savepoint: None,
             atomic_depth: 0,
             is_in_multi: false,
             request: RequestWrites::default(),
@@ -241,8 +269,9 @@ impl SpeculativeEntry {
     }
 
     /// Executes an internal command that only affects the rest of the entry, such as its memory
-    /// budget. It does not count as a write.
+    /// budget. It does not count as a write, and must precede the first one.
     pub fn configure(&mut self, engine: &mut Engine, command: &'static Command, args: Args<'_>) {
+        assert!(!self.has_written(), "a savepoint does not restore the configuration");
         encode_command(&mut self.payload, args.from(0));
         let mut discarded = Vec::new();
         let reply = &mut Writer::new(&mut discarded, Protocol::Resp2);
@@ -283,34 +312,50 @@ impl SpeculativeEntry {
         self.atomic_depth += 1;
         if self.atomic_depth == 1 {
             let SpeculativeEntry { db, write_count, script_bytes_left, .. } = *self;
-            let (entry, payload_len) = (self.suspended().mark(), self.payload.len());
-            self.request.savepoint = Some(Savepoint {
-                entry,
-                payload_len,
-                db,
-                write_count,
-                script_bytes_left,
-                scripts: None,
-            });
+            let payload_len = self.payload.len();
+            self.request.start =
+                Some(RequestStart { payload_len, db, write_count, script_bytes_left });
         }
     }
 
     /// Reverts the writes of the current transaction, which must still be ended. Returns false, and
-    /// changes nothing, if it has modified a large value in place, a whole database or functions.
+    /// changes nothing, if one of them is irreversible: it has modified a long string in place, a
+    /// whole database or functions, or has exceeded the limit of the undo log.
     pub fn undo(&mut self, engine: &mut Engine) -> bool {
-        let Some(savepoint) = self.request.savepoint.take() else { return false };
-        self.payload.truncate(savepoint.payload_len);
+        let can_undo = self.can_undo();
+        let Some(start) = self.request.start.take().filter(|_| can_undo) else { return false };
+        self.payload.truncate(start.payload_len);
         self.payload.shrink_to_fit();
         engine.recorded_bytes = self.payload.capacity();
-        engine.keyspace.undo();
-        if let Some(scripts) = savepoint.scripts {
-            engine.scripting.cache = scripts;
+        (self.db, self.write_count) = (start.db, start.write_count);
+        (self.script_bytes_left, self.has_script_written) = (start.script_bytes_left, false);
+        if !core::mem::take(&mut self.is_in_multi) {
+            return true;
+        }
+        let mut savepoint = self.savepoint.take().expect("the writes can be undone");
+        let databases = self.restore(engine, &savepoint);
+        if savepoint.payload_len < start.payload_len {
+            databases.into_iter().for_each(|db| engine.keyspace.record_undo(db));
+            let payload = core::mem::take(&mut self.payload);
+            self.with_applier(engine, |applier| {
+                let earlier_writes = &payload[savepoint.payload_len..];
+                applier.run_payload(earlier_writes).expect("the recorded commands are valid");
+                applier.effects.would_block = false;
+            });
+            savepoint.reapplications += 1;
+            (self.payload, self.savepoint) = (payload, Some(savepoint));
+            self.check_savepoint(engine);
+        }
+        true
+    }
+
+    /// Returns to `savepoint`, except for the payload. Returns the databases that had been written.
+    fn restore(&mut self, engine: &mut Engine, savepoint: &Savepoint) -> Vec<u16> {
+        if let Some(scripts) = &savepoint.scripts {
+            engine.scripting.cache = scripts.clone();
         }
         self.entry.as_mut().expect("no command is running").rewind(&savepoint.entry);
-        (self.db, self.write_count) = (savepoint.db, savepoint.write_count);
-        self.script_bytes_left = savepoint.script_bytes_left;
-        (self.is_in_multi, self.has_script_written) = (false, false);
-        true
+        engine.keyspace.undo()
     }
 
     /// Whether a script is running inside a transaction.
@@ -319,11 +364,38 @@ impl SpeculativeEntry {
     }
 
     pub(crate) fn can_undo(&self) -> bool {
-        self.request.savepoint.is_some()
+        self.request.start.is_some() && (!self.is_in_multi || self.savepoint.is_some())
+    }
+
+    /// Takes a savepoint before the first write of the entry or of a transaction, unless the current
+    /// one serves.
+    fn renew_savepoint(&mut self, engine: &mut Engine) {
+        if self.savepoint.as_ref().is_some_and(|it| it.reapplications < REAPPLICATIONS_MAX) {
+            return;
+        }
+        engine.keyspace.discard_undo();
+        // The writes that follow must form a payload of their own, which starts in database 0.
+        self.db = self.db.filter(|db| *db == 0);
+        self.savepoint = Some(Savepoint {
+            entry: self.suspended().mark(),
+            payload_len: self.payload.len(),
+            is_first: !self.has_written(),
+            reapplications: 0,
+            scripts: None,
+        });
+    }
+
+    /// Discards the savepoint if the last write has made it unreachable.
+    fn check_savepoint(&mut self, engine: &mut Engine) {
+        if let Some(savepoint) = &self.savepoint
+            && !(engine.keyspace.can_undo() && self.suspended().can_rewind(&savepoint.entry))
+        {
+            self.discard_savepoint(engine);
+        }
     }
 
     fn discard_savepoint(&mut self, engine: &mut Engine) {
-        self.request.savepoint = None;
+        self.savepoint = None;
         engine.keyspace.discard_undo();
     }
 
@@ -337,7 +409,6 @@ impl SpeculativeEntry {
         if self.atomic_depth > 0 {
             return;
         }
-        self.discard_savepoint(engine);
         self.request = RequestWrites::default();
         if core::mem::take(&mut self.is_in_multi) {
             self.payload.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
@@ -357,10 +428,13 @@ impl SpeculativeEntry {
     ) -> Result {
         let starts_multi =
             self.atomic_depth > 0 && !core::mem::replace(&mut self.is_in_multi, true);
+        if starts_multi || !self.has_written() {
+            self.renew_savepoint(engine);
+        }
         if starts_multi {
             self.payload.extend_from_slice(b"*1\r\n$5\r\nMULTI\r\n");
         }
-        if core::mem::replace(&mut self.db, db) != db {
+        if self.db.replace(db) != Some(db) {
             let mut number = itoa::Buffer::new();
             let select = [b"SELECT", number.format(db).as_bytes()];
             encode_command(&mut self.payload, select.into_iter());
@@ -369,12 +443,11 @@ impl SpeculativeEntry {
         engine.recorded_bytes = self.payload.capacity();
         self.write_count += 1;
         let first_key = self.mark_written(engine, command, &args);
-        match (&mut self.request.savepoint, command.spec.script_role) {
+        match (&mut self.savepoint, command.spec.script_role) {
             (None, _) => {}
             _ if first_key.is_some() => engine.keyspace.record_undo(db),
             _ if command.spec.traits.has(Traits::PUBLISHES) => {}
-            // Outside of a transaction, nothing that could be stopped follows.
-            (Some(savepoint), Some(ScriptRole::Caches)) if self.atomic_depth > 1 => {
+            (Some(savepoint), Some(ScriptRole::Caches)) => {
                 savepoint.scripts.get_or_insert_with(|| engine.scripting.cache.clone());
             }
             _ => self.discard_savepoint(engine),
@@ -386,12 +459,7 @@ impl SpeculativeEntry {
             }
             applier.run_as(db, in_script, command, args, reply)
         });
-        if let Some(savepoint) = &self.request.savepoint
-            && (engine.keyspace.undo_bytes() > savepoint.script_bytes_left
-                || !self.suspended().can_rewind(&savepoint.entry))
-        {
-            self.discard_savepoint(engine);
-        }
+        self.check_savepoint(engine);
         engine.has_irreversible_writes = self.has_script_written && !self.can_undo();
         // A snapshot in progress continues before this entry is finished.
         if engine.snapshot_writer.is_some() {
@@ -512,6 +580,7 @@ impl SpeculativeEntry {
 
     /// Completes the entry after it has been committed, and returns its effects.
     pub fn commit(mut self, engine: &mut Engine) -> Effects {
+        self.discard_savepoint(engine);
         engine.last_stamp = self.stamp;
         engine.recorded_bytes = 0;
         self.session_changes.iter().for_each(|change| engine.sessions.apply(change));
@@ -520,14 +589,19 @@ impl SpeculativeEntry {
         engine.resume(self.entry.take().expect("no command is running")).finish()
     }
 
-    /// Abandons an entry that has not written.
-    ///
-    /// # Panics
-    /// Panics if it has.
-    pub fn cancel(self, engine: &mut Engine) {
+    /// Returns the engine to its state before the entry. Returns false if one of the writes is
+    /// [irreversible](SpeculativeEntry::undo), in which case the engine must be discarded.
+    #[must_use]
+    pub fn cancel(mut self, engine: &mut Engine) -> bool {
         engine.recorded_bytes = 0;
-        assert!(!self.has_written(), "the writes of completed requests cannot be undone");
+        if self.has_written() {
+            let Some(savepoint) = self.savepoint.take().filter(|it| it.is_first) else {
+                return false;
+            };
+            self.restore(engine, &savepoint);
+        }
         engine.last_stamp = self.base;
+        true
     }
 }
 
@@ -542,7 +616,8 @@ impl Engine {
     ) -> (Vec<u8>, Effects) {
         let control = self.scripting.control.as_ref();
         let bytes_max = control.map_or(MEMORY_LIMIT_MAX, |it| it.script_memory_limit());
-        let mut entry = SpeculativeEntry::begin(self, self.term, stamp, interests, bytes_max);
+        let mut entry =
+            SpeculativeEntry::begin(self, self.term, stamp, interests, bytes_max, bytes_max);
         let placeholder = Engine::new(Settings::default(), Seeds { hash: [0; 16] });
         let engine = RefCell::new(core::mem::replace(self, placeholder));
         run(&mut entry, &engine);

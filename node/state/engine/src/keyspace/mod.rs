@@ -95,6 +95,8 @@ pub struct Keyspace {
     pre_image_limit: Arc<saving::PreImageLimit>,
     /// The databases that have an [undo log](undo).
     undo_databases: Vec<u16>,
+    /// See [`Keyspace::limit_undo`].
+    undo_bytes_max: usize,
 }
 
 impl Keyspace {
@@ -114,6 +116,7 @@ impl Keyspace {
             flush_epoch: 0,
             pre_image_limit: Arc::default(),
             undo_databases: Vec::new(),
+            undo_bytes_max: 0,
         };
         keyspace.configure_databases();
         keyspace

@@ -3,7 +3,7 @@
 //! A database normally has no [`WriteHooks`], so a write costs a single check. During a snapshot
 //! ([`super::saving`]), the hooks keep pre-images (old versions) of the entries that it has not
 //! saved yet. During a slot migration ([`super::dirty_keys`]), they record modified keys. During
-//! a script, they fill the [undo log](super::undo).
+//! a speculative entry, they fill the [undo log](super::undo).
 //!
 //! The `mark` parameters are the database's snapshot mark: an entry with a different mark is
 //! unsaved.

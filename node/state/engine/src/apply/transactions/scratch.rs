@@ -79,7 +79,8 @@ impl Scratch {
         entry.finish();
         self.key_bytes = keys.iter().map(|it| engine.key_bytes(it.db, it.name.as_ref())).collect();
         let interests = Interests { touched: true, notifications: true, script_reads: false };
-        let mut entry = SpeculativeEntry::begin(engine, Term(0), stamp, interests, budget_bytes);
+        let mut entry =
+            SpeculativeEntry::begin(engine, Term(0), stamp, interests, budget_bytes, budget_bytes);
         entry.with_applier(engine, |applier| applier.effects.budget = Some(budget_bytes as u64));
         self.entry = Some(entry);
     }
