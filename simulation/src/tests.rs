@@ -5,6 +5,7 @@ mod message_order;
 mod round_trips;
 mod slow_commands;
 mod small_disks;
+mod speculation;
 mod subscribers;
 mod timeouts;
 mod transactions;

@@ -12,7 +12,7 @@ use quoris_tests::subprocess::cli;
 use quoris_tests::wait;
 
 use super::writer::Writer;
-use super::{start_cluster, start_shard};
+use super::{LONG_NODE_TIMEOUT, start_cluster, start_shard};
 
 #[test]
 fn manual_failover_under_write_load() {
@@ -181,4 +181,43 @@ fn failover_waits_for_a_script_and_names_it_after_a_timeout() {
         assert!(impatient.stderr.contains("script"), "{impatient:#?}");
     });
     assert!(script.join().expect("the thread does not panic").contains("SCRIPT KILL"));
+}
+
+/// The script never ends, so its writes are uncommitted whenever the pause begins.
+#[test]
+fn paused_leader_undoes_a_script_on_long_queues_and_keeps_its_clients() {
+    const FILL: &str = "for n = ARGV[1], ARGV[1] + 9999 do redis.call('RPUSH', KEYS[1], n) \
+        redis.call('ZADD', KEYS[2], n, n) redis.call('XADD', KEYS[3], '*', 'job', n) end";
+    const TAKE_JOB: &str = "redis.call('ZREM', KEYS[2], redis.call('LPOP', KEYS[1])) \
+        redis.call('XADD', KEYS[3], '*', 'job', 0) while true do end";
+    let arguments = ["--busy-reply-threshold", "100", "--script-time-limit", "0"];
+    let cluster = Cluster::start(1, 3, &[&arguments[..], &LONG_NODE_TIMEOUT].concat());
+    let deposed = &cluster.nodes[cluster.leader_of("q")];
+    let [mut worker, mut idle] =
+        [(); 2].map(|()| RespConnection::connect(deposed.address()).unwrap());
+    assert_eq!(text(&idle.call(&["READONLY"]).unwrap()), "OK");
+    for first in (0..100_000).step_by(10_000) {
+        let fill = ["EVAL", FILL, "3", "{q}wait", "{q}delayed", "{q}events", &first.to_string()];
+        assert_eq!(worker.call(&fill).unwrap().as_error(), None);
+    }
+    let request = format!("EVAL \"{TAKE_JOB}\" 3 {{q}}wait {{q}}delayed {{q}}events\r\n");
+    worker.send(request.as_bytes()).unwrap();
+    wait::until("the script runs", || {
+        query_text(deposed.address(), "LLEN {q}wait").starts_with("BUSY").then_some(())
+    });
+    deposed.signal("-STOP");
+    wait::until("another node leads", || {
+        let mut others = cluster.nodes.iter().filter(|it| it.address() != deposed.address());
+        others.find(|it| query_text(it.address(), "SET elected 1") == "OK")
+    });
+    deposed.signal("-CONT");
+
+    assert!(worker.reply().unwrap().as_error().is_some());
+    wait::until("the deposed leader has caught up", || {
+        let reply = idle.call(&["GET", "elected"]).expect("the connection stays open");
+        (text(&reply) == "1").then_some(())
+    });
+    assert_eq!(text(&idle.call(&["LLEN", "{q}wait"]).unwrap()), "100000");
+    assert_eq!(text(&worker.call(&["PING"]).unwrap()), "PONG");
+    cluster.assert_replicas_equal(3);
 }
