@@ -64,6 +64,9 @@ fn active_defrag_moves_the_elements_of_large_collections() {
          redis.call('hdel', 'h', i) redis.call('srem', 's', long .. i)
          redis.call('zrem', 'z', long .. i) end end",
     );
+    wait::until("the script's undo log is freed", || {
+        (info_field(&node, "lazyfree_pending_objects") == 0).then_some(())
+    });
     let (fragmented_bytes, digest) =
         (info_field(&node, "allocator_frag_bytes"), query_text(node.address(), "DEBUG DIGEST"));
     assert!(fragmented_bytes > 15_000_000, "{fragmented_bytes}");
