@@ -245,7 +245,8 @@ fn delayed_executor(
     mut rng: Random,
 ) -> impl Fn(PendingSync) {
     let (jobs, mut receiver) = mpsc::unbounded_channel::<PendingSync>();
-    spawn_local(async move {
+    // Not a local task, because a stall of the node thread does not stop a sync.
+    tokio::spawn(async move {
         while let Some(job) = receiver.recv().await {
             let mut batch = vec![job];
             if batch[0].needs_io() {

@@ -156,6 +156,9 @@ pub struct BusyReply {
     /// applied, or 0.
     #[prost(uint64, tag = "1")]
     pub applied: u64,
+    /// For how long the receiver was busy with work of the same description.
+    #[prost(uint64, tag = "2")]
+    pub busy_ms: u64,
 }
 /// Generated client implementations.
 pub mod admin_client {

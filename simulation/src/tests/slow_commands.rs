@@ -87,7 +87,12 @@ impl Bystanders {
                     let args: Vec<_> = request.iter().map(fill).collect();
                     let (started_at, reply) = (Instant::now(), connection.query(&args).await);
                     let error = reply.as_ref().map_or(Some("closed"), |it| it.as_error());
-                    assert_eq!(error, None, "{request:?} on node{node}");
+                    assert_eq!(
+                        error,
+                        None,
+                        "{request:?} on node{node} after {:?}",
+                        started_at.elapsed()
+                    );
                     if request == REQUESTS[0] {
                         this.latencies.borrow_mut().push(started_at.elapsed());
                     }
@@ -155,6 +160,7 @@ fn assert_only_pauses(
     let harness = &mut start_cluster(spec);
     for machine in harness.nodes.machines() {
         machine.settings.borrow_mut().set("sentinel-port", 26379);
+        machine.settings.borrow_mut().set("timeout", 4);
     }
     run_until(harness, clock, Harness::admin_tasks_done);
     run_for(harness, clock, Duration::from_secs(5));
@@ -192,6 +198,43 @@ fn leader_waits_for_followers_that_are_slower() {
 #[test]
 fn leader_may_be_somewhat_slower_than_its_followers() {
     assert_slow_entry_only_pauses(ClusterSpec::ONE_SHARD, [20, 16, 16]);
+}
+
+#[test]
+fn follower_that_starts_a_slow_entry_late_is_not_failed() {
+    let duration = Duration::from_secs(15);
+    assert_only_pauses(ClusterSpec::ONE_SHARD, 2 * duration, |harness, replicas| {
+        // More entries than fit into the window of its stream precede the slow one.
+        harness.nodes.machine(replicas[2]).slow_reads.send_replace(Duration::from_secs(2));
+        let servers = replicas.iter().map(|node| harness.nodes.machine(*node).running_server());
+        servers.flatten().for_each(|it| it.shard.delay_entry(SLOW_KEY.as_bytes(), duration));
+        let address = harness.nodes.seeds().all()[replicas[0]].clone();
+        harness.spawn_client(async move {
+            let mut connection = connect(&address).await.unwrap();
+            for key in ["a"; 100].into_iter().chain([SLOW_KEY]) {
+                connection.query(&["SET", key, "1"]).await.unwrap();
+            }
+        });
+    });
+}
+
+#[test]
+fn busy_node_does_not_delay_the_errors_for_a_lost_shard() {
+    let clock = &SystemClock::simulate();
+    let harness = &mut start_cluster(ClusterSpec { shards: 2, ..ClusterSpec::ONE_SHARD });
+    run_until(harness, clock, Harness::admin_tasks_done);
+    run_for(harness, clock, Duration::from_secs(2));
+    let lost = replicas(harness);
+    let others: Vec<_> = (0..6).filter(|node| !lost.contains(node)).collect();
+    lost.iter().for_each(|node| harness.nodes.kill(&mut harness.sim, *node));
+    let gateway = others[0];
+    harness.spawn_admin_task(async move |admin| {
+        let mut connection = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        let (started_at, reply) = (Instant::now(), connection.query(&["GET", "a"]).await.unwrap());
+        assert!(reply.as_error().is_some() && started_at.elapsed().as_secs() == 10, "{reply:?}");
+    });
+    harness.nodes.machine(others[1]).slow_reads.send_replace(Duration::from_secs(4));
+    run_until(harness, clock, Harness::admin_tasks_done);
 }
 
 #[test]

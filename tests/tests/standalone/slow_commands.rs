@@ -1,6 +1,8 @@
 //! A busy node is not a failed node. The simulation covers every kind of waiting client; these tests
 //! block real threads.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
@@ -84,14 +86,36 @@ fn slow_read_on_the_sentinel_master_causes_no_switch() {
 
 #[test]
 fn doctor_names_the_command_of_a_busy_shard() {
-    let cluster = shards::start(2, 1, &DEBUG);
+    let mut cluster = shards::start(3, 1, &DEBUG);
     let busy = cluster.leader_of("slow-key");
     delay_entry(&cluster.nodes[busy], 60);
     let mut client = shards::connect(&cluster, busy);
     client.send("RPUSH slow-key job");
-    let other = cluster.nodes[1 - busy].address().to_string();
+    let other = cluster.nodes[(busy + 1) % 3].address().to_string();
+    let doctor = || cli(&["doctor", "--node", &other]).stdout;
     let output = wait::until("doctor finds the busy node", || {
-        Some(cli(&["doctor", "--node", &other]).stdout).filter(|it| it.contains("has been busy"))
+        Some(doctor()).filter(|it| it.contains("has been busy"))
     });
     assert!(output.contains("(RPUSH)") && !output.contains("recover"), "{output}");
+    cluster.nodes[(busy + 2) % 3].kill();
+    let output = doctor();
+    assert!(output.contains("has lost its quorum"), "{output}");
+}
+
+#[test]
+fn client_that_repeats_a_slow_read_lets_the_others_commit() {
+    const READS_MAX: usize = 20;
+    let cluster = shards::start(1, 3, &DEBUG);
+    let leader = cluster.nodes[cluster.leader_of("key")].address();
+    let (mut writer, has_written) = (Client::connect(leader), AtomicBool::new(false));
+    let mut reader = Client::connect(leader);
+    assert_eq!(reader.call("DEBUG SLEEP 0.5"), "OK");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            (1..=5).for_each(|count| assert_eq!(writer.call("INCR key"), count.to_string()));
+            has_written.store(true, Relaxed);
+        });
+        let reads = (0..READS_MAX).take_while(|_| !has_written.load(Relaxed));
+        assert!(reads.map(|_| reader.call("DEBUG SLEEP 0.5")).count() < READS_MAX);
+    });
 }

@@ -322,14 +322,18 @@ impl NodeRegistry {
     ) -> Vec<(u16, NodeStatus<T>)> {
         let nodes: Vec<_> = self.nodes().iter().map(|(port, node)| (*port, node.clone())).collect();
         // Send all queries before awaiting the first response.
-        let ask = |node: RunningNode| (node.ask(query.clone()), node);
+        // The queries for a busy node would fill its queue.
+        let ask = |node: RunningNode| match substitute(&node) {
+            Some(response) => (Err(NodeStatus::Responded(response)), node),
+            None => (node.ask(query.clone()).ok_or(NodeStatus::Unresponsive), node),
+        };
         let sent: Vec<_> = nodes.into_iter().map(|(port, node)| (port, node.map(ask))).collect();
         let mut statuses = Vec::new();
         for (port, sent) in sent {
             let status = match sent {
                 None => NodeStatus::NotRunning,
-                Some((None, _)) => NodeStatus::Unresponsive,
-                Some((Some(mut response_rx), node)) => {
+                Some((Err(status), _)) => status,
+                Some((Ok(mut response_rx), node)) => {
                     let response = async {
                         loop {
                             if let Ok(response) =

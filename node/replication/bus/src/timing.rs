@@ -126,6 +126,13 @@ impl Timing {
         Keepalive { interval: Duration::from_mins(2), timeout: self.entry_timeout() }
     }
 
+    /// After commands have blocked the node thread for `duration`, the time in which their client
+    /// runs no others, if they were slow. A commit or a lease renewal takes many event loop
+    /// iterations, and would otherwise wait for a slow command in each.
+    pub fn slow_client_delay(&self, duration: Duration) -> Option<Duration> {
+        (duration >= Duration::from_millis(50)).then(|| (duration / 4).min(self.heartbeat))
+    }
+
     /// A node that has been applying one entry for this long is not ready.
     pub fn entry_timeout(&self) -> Duration {
         self.at_least(600_000, 1)

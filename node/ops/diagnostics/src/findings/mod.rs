@@ -95,11 +95,7 @@ pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
 
 /// Like [`diagnose`], without the findings of [`audit()`], which waiting does not resolve.
 pub fn diagnose_service(status: &ClusterStatus) -> Vec<Finding> {
-    // Busy nodes look lost, and the remedies for that would discard data.
-    let mut findings = nodes::check_busy(status);
-    if !findings.is_empty() {
-        return findings;
-    }
+    let mut findings = Vec::new();
     findings.extend(raft::check(status));
     findings.extend(recovery::check(status));
     // A shard should have all its nodes before it gets slots.

@@ -48,21 +48,6 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     findings
 }
 
-/// Reports the nodes that have not responded because, as their peers know, they are busy.
-pub(super) fn check_busy(status: &ClusterStatus) -> Vec<Finding> {
-    let reports =
-        || status.view.members().filter_map(|it| status.report(&it.id)?.health.as_ref().ok());
-    let check = |member: &Member| {
-        let busy = reports().find_map(|health| health.busy.get(&member.id))?;
-        Some(Finding::degraded(
-            format!("{} has been busy with {} for {} s", member.address, busy.work, busy.seconds),
-            "Its clients wait until the command ends, and the other checks are skipped until then. \
-             A restart does not help with a log entry, which the node would apply again.",
-        ))
-    };
-    status.view.members().filter(|it| !status.is_reachable(&it.id)).filter_map(check).collect()
-}
-
 fn check_last_snapshot(member: &Member, report: &NodeReport) -> Option<Finding> {
     let address = &member.address;
     (report.server_info.get("rdb_last_bgsave_status")? == "err").then(|| {

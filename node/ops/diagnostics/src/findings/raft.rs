@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use quoris_topology::health::BusyPeer;
+
 use super::{Finding, Severity};
 use crate::{
     health::{GroupStatus, local_fault},
@@ -47,7 +49,8 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
         let name = "the topology group";
         // A script does not block this group. It only keeps the leader from reporting.
         let severity = if topology.has_quorum() { Severity::Degraded } else { Severity::Broken };
-        findings.push(match script_finding(name, &topology, &voters, status) {
+        let finding = script_finding(name, &topology, &voters, status);
+        findings.push(match finding.or_else(|| waiting_finding(name, &voters, status)) {
             Some(finding) => Finding { severity, ..finding },
             None => cannot_commit_finding(name, effect, &topology, &voters, status),
         });
@@ -92,14 +95,45 @@ fn check_shard(
         let effect = "Its keys can be neither read nor written.";
         findings.push(
             script_finding(name, &group, &voters, status)
+                .or_else(|| waiting_finding(name, &voters, status))
                 .or_else(|| resuming_finding(name, &voters, status))
                 .unwrap_or_else(|| cannot_commit_finding(name, effect, &group, &voters, status)),
         );
     }
     let members = shard.members.iter();
+    findings.extend(members.filter_map(|member| {
+        busy_finding(member, status)
+            .or_else(|| check_member(member, name, &group, topology, status))
+    }));
     findings
-        .extend(members.filter_map(|member| check_member(member, name, &group, topology, status)));
-    findings
+}
+
+/// The slow command because of which a node has not responded, as its peers know it.
+fn slow_command<'a>(id: &str, status: &'a ClusterStatus) -> Option<&'a BusyPeer> {
+    let mut reports = status.view.members().filter_map(|it| status.health(&it.id));
+    reports.find_map(|health| health.busy.get(id)).filter(|_| !status.is_reachable(id))
+}
+
+fn busy_finding(member: &Member, status: &ClusterStatus) -> Option<Finding> {
+    let BusyPeer { work, seconds } = slow_command(&member.id, status)?;
+    Some(Finding::degraded(
+        format!("{} has been busy with {work} for {seconds} s", member.address),
+        "Its clients wait until the command ends. A restart does not help with a log entry, which \
+         the node would apply again.",
+    ))
+}
+
+/// Reports a group that has a quorum once its busy voters respond. They must not count as lost,
+/// because the remedy for that discards data.
+fn waiting_finding(name: &str, voters: &[&str], status: &ClusterStatus) -> Option<Finding> {
+    let busy = voters.iter().filter(|id| slow_command(id, status).is_some()).count();
+    let reachable = voters.iter().filter(|id| status.is_reachable(id)).count();
+    (busy > 0 && (busy + reachable) * 2 > voters.len()).then(|| {
+        Finding::broken(
+            format!("{name} is waiting for a slow command"),
+            "It continues when the command ends.",
+        )
+    })
 }
 
 /// Reports a group whose state is unknown because a long script occupies its leader, or any voter if

@@ -150,11 +150,12 @@ pub struct BusyReport {
 }
 
 impl BusyReport {
-    /// Returns the index of the last entry with commands that `target` has applied in its shard, or
-    /// `None` if the call fails.
-    pub async fn send(self, target: RaftId) -> Option<LogIndex> {
+    /// Returns the index of the last entry with commands that `target` has applied in its shard,
+    /// and for how long it was busy with the same work. Returns `None` if the call fails.
+    pub async fn send(self, target: RaftId) -> Option<(LogIndex, Duration)> {
         let reply = self.peers.admin_client(target).ok()?.report_busy(self.report).await.ok()?;
-        Some(LogIndex(reply.into_inner().applied))
+        let wire::BusyReply { applied, busy_ms } = reply.into_inner();
+        Some((LogIndex(applied), Duration::from_millis(busy_ms)))
     }
 }
 

@@ -28,7 +28,7 @@ const PAUSES_MAX: usize = 256;
 /// A node counts as busy for this long after a report, which is several report intervals.
 const REPORT_VALIDITY: Duration = Duration::from_millis(250);
 
-/// A period in which a node was busy without interruption.
+/// A period in which a node was busy with the same work.
 #[derive(Clone, Debug)]
 pub struct Pause {
     pub node: RaftId,
@@ -108,6 +108,13 @@ impl Liveness {
         self.current_pause(self.me)
     }
 
+    /// For how long this node has recently been busy with the work of this `description`.
+    pub(crate) fn time_spent_on(&self, description: &str) -> Duration {
+        let pauses = self.pauses();
+        let own = pauses.iter().filter(|it| it.node == self.me && it.description == description);
+        own.map(Pause::duration).sum()
+    }
+
     /// Records that `node` has been busy for the last `duration`.
     pub(crate) fn record(&self, node: RaftId, duration: Duration, description: String) {
         let (mut pauses, end) = (self.pauses(), Instant::now());
@@ -115,9 +122,14 @@ impl Liveness {
         if let Some(index) = pauses.iter().rposition(|it| it.node == node)
             && pauses[index].end >= start
         {
-            start = start.min(pauses[index].start);
-            pauses.remove(index);
-        } else if pauses.len() == PAUSES_MAX {
+            if pauses[index].description == description {
+                start = start.min(pauses[index].start);
+                pauses.remove(index);
+            } else {
+                start = pauses[index].end;
+            }
+        }
+        if pauses.len() == PAUSES_MAX {
             pauses.pop_front();
         }
         pauses.push_back(Pause { node, start, end, description });

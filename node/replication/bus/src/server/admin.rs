@@ -164,8 +164,12 @@ impl Service for AdminService {
         request: Request<wire::BusyReport>,
     ) -> Result<Response<wire::BusyReply>, Status> {
         let wire::BusyReport { from, busy_ms, description } = request.into_inner();
+        let reply = wire::BusyReply {
+            applied: self.1.activity().applied().0,
+            busy_ms: self.1.time_spent_on(&description).as_millis() as u64,
+        };
         self.1.record(from, Duration::from_millis(busy_ms), description);
-        Ok(Response::new(wire::BusyReply { applied: self.1.activity().applied().0 }))
+        Ok(Response::new(reply))
     }
 
     async fn ping(

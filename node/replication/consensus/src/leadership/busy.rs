@@ -14,7 +14,8 @@
 //! | a committed entry | `engine-stall-timeout` after other voters could take over |
 //!
 //! Voters can take over if they are a quorum, none of them is busy, and one has applied the entry.
-//! The others may not have received it yet.
+//! The others may not have received it yet. A node that has started late gets as much time as they
+//! have taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -72,6 +73,8 @@ struct Execution {
     is_logged: bool,
     /// The applied index of each node that has answered a report, and when it did.
     answers: BTreeMap<RaftId, (LogIndex, Instant)>,
+    /// The longest time that one of them has spent on the same work.
+    duration_elsewhere: Duration,
     /// Since when other voters could take over.
     replaceable_since: Option<Instant>,
 }
@@ -85,6 +88,7 @@ impl Execution {
             description: None,
             is_logged: false,
             answers: BTreeMap::new(),
+            duration_elsewhere: Duration::ZERO,
             replaceable_since: None,
         }
     }
@@ -111,7 +115,9 @@ impl Execution {
                 if self.work == Work::Read { Duration::ZERO } else { UNCOMMITTED_WRITE_TIMEOUT };
             return self.started_at.elapsed() > stall_max.max(limit_min);
         };
-        if self.replaceable_since.is_some_and(|since| since.elapsed() > stall_max) {
+        if self.replaceable_since.is_some_and(|since| since.elapsed() > stall_max)
+            && self.started_at.elapsed() > self.duration_elsewhere + stall_max
+        {
             return true;
         }
         let voters = disk.voters();
@@ -143,7 +149,8 @@ pub(super) async fn report(
         while let Some(call) = calls.try_join_next() {
             let (node, answer) = call.expect("a report does not panic");
             called.remove(&node);
-            if let (Some(execution), Some(applied)) = (&mut execution, answer) {
+            if let (Some(execution), Some((applied, duration))) = (&mut execution, answer) {
+                execution.duration_elsewhere = execution.duration_elsewhere.max(duration);
                 execution.answers.insert(node, (applied, Instant::now()));
             }
         }

@@ -38,11 +38,14 @@ pub(crate) async fn run(server: Rc<Server>) {
 /// Closes clients that have been idle for longer than `timeout`.
 fn close_idle_clients(server: &Server) {
     let Some(timeout) = server.gateway.config.borrow().timeout() else { return };
+    // A client that waits for a busy node is not idle.
+    let timeout = server.gateway.cluster.peers.liveness().extend(timeout, |_| true);
     let now_ms = server.gateway.service.unix_ms(Instant::now());
     for session in server.gateway.clients.list() {
         let idle_ms = now_ms.saturating_sub(session.activity.last_active_ms.get());
         let receives_pushes = session.is_subscriber()
             || session.is_sentinel()
+            || server.gateway.instruments.is_monitor(&session)
             || session.replica_link.borrow().is_some();
         if !receives_pushes && u128::from(idle_ms) > timeout.as_millis() {
             session.close_idle();

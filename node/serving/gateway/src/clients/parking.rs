@@ -56,6 +56,8 @@ pub struct ParkedClients {
     exit_deadline: Cell<Option<Instant>>,
     /// Number of live [`WritePauseGuard`]s.
     write_pauses: Cell<u32>,
+    /// Until then, no client runs whose previous commands were slow.
+    slow_clients_resume_at: Cell<Option<Instant>>,
 }
 
 impl ParkedClients {
@@ -77,6 +79,7 @@ impl ParkedClients {
             pause: Cell::default(),
             exit_deadline: Cell::default(),
             write_pauses: Cell::default(),
+            slow_clients_resume_at: Cell::default(),
         }
     }
 
@@ -169,6 +172,22 @@ impl ParkedClients {
             | ConnectionState::AsyncCommand { .. }
             | ConnectionState::Blocked { .. } => {}
         }
+    }
+
+    /// Makes the slow clients wait for `delay`, in the state [`ConnectionState::InFlight`].
+    #[cold]
+    pub(crate) fn delay_slow_clients(self: &Rc<Self>, delay: Duration) {
+        let (parked, resume_at) = (Rc::clone(self), Instant::now() + delay);
+        self.slow_clients_resume_at.set(Some(resume_at));
+        self.tasks.spawn(async move {
+            tokio::time::sleep_until(resume_at).await;
+            parked.resume_in_flight();
+        });
+    }
+
+    #[cold]
+    pub(crate) fn delays_slow_clients(&self) -> bool {
+        self.slow_clients_resume_at.get().is_some_and(|at| Instant::now() < at)
     }
 
     /// `CLIENT PAUSE`. A new pause never shortens or weakens the current one.

@@ -65,7 +65,12 @@ pub(crate) fn process_input(
     input: &[u8],
     now: Instant,
 ) -> Progress {
-    let _executing = gateway.cluster.peers.liveness().activity().execute(Work::Read);
+    if session.waits.is_slow.get() && gateway.parked.delays_slow_clients() {
+        gateway.parked.park(session, ConnectionState::InFlight);
+        return Progress { consumed: 0, needs_input: false };
+    }
+    let peers = &gateway.cluster.peers;
+    let _executing = peers.liveness().activity().execute(Work::Read);
     let mut output = gateway.clients.take_output(session);
     session.activity.running_bytes.set(input.len());
     let mut runner = Runner::new(gateway, session, now);
@@ -85,6 +90,11 @@ pub(crate) fn process_input(
     };
     if progress.consumed > 0 {
         session.waits.is_admission_overdue.set(false);
+        let delay = peers.timing().slow_client_delay(now.elapsed());
+        session.waits.is_slow.set(delay.is_some());
+        if let Some(delay) = delay {
+            gateway.parked.delay_slow_clients(delay);
+        }
     }
     if park_reason != ConnectionState::Speculation {
         session.waits.time_committed.set(false);

@@ -288,10 +288,16 @@ pub(super) async fn retry_held_clients(gateway: Rc<Gateway>) {
     }
 }
 
-/// The age at which a request has waited for `standalone-timeout`. It may be waiting for any node,
-/// through the locks of other requests.
+/// The age at which a request has waited for `standalone-timeout`. Through the locks of other
+/// requests it may be waiting for any node, but no other node excuses a shard without a stream.
 pub(super) fn request_timeout(gateway: &Gateway) -> Duration {
-    gateway.cluster.peers.liveness().extend(gateway.config.borrow().standalone_timeout(), |_| true)
+    let is_awaited = |node| {
+        let (topology, forwarder) = (gateway.cluster.view.topology(), gateway.forwarder.borrow());
+        let mut missing = topology.shards().iter().filter(|it| !forwarder.is_connected(it.id));
+        missing.all(|shard| shard.members.iter().any(|member| member.raft_id() == node))
+    };
+    let limit = gateway.config.borrow().standalone_timeout();
+    gateway.cluster.peers.liveness().extend(limit, is_awaited)
 }
 
 fn held_clients(gateway: &Gateway) -> Vec<Rc<Session>> {

@@ -458,8 +458,10 @@ impl Gateway {
     pub fn busy_error(&self, now: Instant) -> Option<CommandError> {
         let running = self.service.running_script()?;
         let threshold = self.config.borrow().busy_reply_threshold();
-        let is_busy =
-            !threshold.is_zero() && now.saturating_duration_since(running.started_at) >= threshold;
+        // As in Redis, one slow command in a script only makes the other clients wait.
+        let age = now.saturating_duration_since(running.started_at);
+        let is_busy = !threshold.is_zero()
+            && self.cluster.peers.liveness().has_timed_out(age, threshold, |_| false);
         is_busy.then(|| node_error::busy(running.is_function))
     }
 

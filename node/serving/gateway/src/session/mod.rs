@@ -193,6 +193,8 @@ pub(crate) struct Waits {
     pub(crate) is_admission_overdue: Cell<bool>,
     /// When its next command, a read whose reply did not fit into memory, runs again.
     pub(crate) read_retry_at: Cell<Option<Instant>>,
+    /// Its previous commands were [slow](quoris_bus::Timing::slow_client_delay).
+    pub(crate) is_slow: Cell<bool>,
     /// A `ReadIndex` round confirmed leadership after this input arrived, so its reads are
     /// linearizable without a lease.
     pub(crate) read_index_confirmed: Cell<bool>,

@@ -65,9 +65,14 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
     pub(super) async fn finish(mut self) -> T {
         loop {
             let scripts = &self.service.scripts;
-            if Instant::now() == scripts.slice_started_at.get() {
+            let slice = scripts.slice_started_at.get().elapsed();
+            if slice.is_zero() {
                 // A simulated clock advances only while all tasks sleep.
                 sleep(Duration::from_millis(1)).await;
+            } else if let Some(delay) =
+                self.service.shard.cluster().peers.timing().slow_client_delay(slice)
+            {
+                sleep(delay).await;
             } else {
                 yield_now().await;
             }
