@@ -45,7 +45,8 @@ impl NodeThread {
     }
 
     /// Makes the command or entry that is being executed take `duration`. Simulated time cannot pass
-    /// within a task, so it ends at once, but nobody can observe that until the stall ends.
+    /// within a task, so it ends at once, but no other node or client observes that until the
+    /// stall ends.
     pub fn prolong_work(&self, liveness: Arc<Liveness>, duration: Duration) {
         let (work, entry) = (liveness.activity().work(), liveness.activity().entry());
         self.update(|state| state.slow_commands += 1);

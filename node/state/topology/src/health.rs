@@ -77,7 +77,7 @@ impl NodeHealth {
     }
 }
 
-/// A node whose thread is executing a slow command, and answers nobody meanwhile.
+/// A node whose thread is executing a slow command, and does not respond meanwhile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BusyPeer {
     /// For example "entry 7 (SUNIONSTORE)".

@@ -1,7 +1,7 @@
 //! Tells a busy node from a failed one (ADR 81).
 //!
-//! A node runs its commands and its side of the bus on one thread, so it answers nobody during a
-//! slow command. Its watchdog thread then reports it as *busy* to all nodes, and each of them records
+//! A node runs its commands and its side of the bus on one thread, so it does not respond during
+//! a slow command. Its watchdog thread then reports it as *busy* to all nodes, and each of them records
 //! a *pause*. Timeouts do not count the pauses of the nodes that they wait for, nor those of their
 //! own node, which cannot read an answer meanwhile.
 //!
