@@ -1,5 +1,6 @@
 //! Directed scenarios. Each step waits for a condition, so none depends on the schedule of a seed.
 
+mod blocked_clients;
 mod lost_nodes;
 mod message_order;
 mod round_trips;
@@ -22,7 +23,7 @@ use quoris_topology::{Migration, Slot};
 use crate::client::connect;
 use crate::faults::network::set_dropping;
 use crate::harness::Harness;
-use crate::nodes::STANDALONE_PORT;
+use crate::nodes::{PORT, STANDALONE_PORT};
 use crate::profile::ClusterSpec;
 use crate::system_clock::SystemClock;
 
@@ -38,6 +39,10 @@ fn start_cluster(spec: ClusterSpec) -> Harness {
         machine.settings.borrow_mut().set("standalone-port", STANDALONE_PORT);
     }
     harness
+}
+
+fn address_of(harness: &Harness, node: usize) -> String {
+    format!("{}:{PORT}", harness.nodes.machine(node).ip)
 }
 
 fn set_bus_latency(harness: &Harness, latency: Duration) {

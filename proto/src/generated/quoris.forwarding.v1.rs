@@ -46,6 +46,7 @@ pub struct Lock {
     #[prost(bytes = "bytes", tag = "1")]
     pub keys: ::prost::bytes::Bytes,
     /// RESP commands to run once the keys are locked. SELECT and HELLO get no reply.
+    /// A write gets an error, unless it is a poll that finds nothing.
     #[prost(bytes = "bytes", tag = "2")]
     pub reads: ::prost::bytes::Bytes,
     /// If false, a conflict is reported instead.
@@ -62,9 +63,10 @@ pub struct Lock {
     pub writes: bool,
     #[prost(bool, tag = "8")]
     pub no_touch: bool,
-    /// The client whose proxy has watched keys to check and lock; 0 if none.
-    #[prost(uint64, tag = "9")]
-    pub watcher: u64,
+    /// The clients whose proxies have watched keys to check and lock. At most one
+    /// before cluster version 3.
+    #[prost(uint64, repeated, packed = "false", tag = "9")]
+    pub watchers: ::prost::alloc::vec::Vec<u64>,
     /// The client whose proxy tracks the keys; 0 if none.
     #[prost(uint64, tag = "10")]
     pub tracker: u64,
@@ -83,7 +85,8 @@ pub struct Part {
     /// Encoded like `Lock.reads`.
     #[prost(bytes = "bytes", tag = "1")]
     pub commands: ::prost::bytes::Bytes,
-    /// Shard IDs of 20 bytes each: the home, or for the home the other writers.
+    /// Shard IDs of 20 bytes each: the home, or for the home the other writers. From
+    /// cluster version 3, one more byte after the home marks a separable transaction.
     #[prost(bytes = "bytes", tag = "2")]
     pub peers: ::prost::bytes::Bytes,
     /// The memory that its copied values add to the shard.
@@ -110,6 +113,12 @@ pub struct StepReply {
     /// The last applied entry.
     #[prost(uint64, tag = "5")]
     pub log_index: u64,
+    /// For WATCH_FAILED, indexes into `Lock.watchers`. If it is empty, all have failed.
+    #[prost(uint32, repeated, tag = "6")]
+    pub failed_watchers: ::prost::alloc::vec::Vec<u32>,
+    /// The version of the function libraries that the shard has applied.
+    #[prost(uint64, optional, tag = "7")]
+    pub function_version: ::core::option::Option<u64>,
 }
 /// Nested message and enum types in `StepReply`.
 pub mod step_reply {

@@ -45,7 +45,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         description: "across shards, watched keys are not checked",
         arguments: "--across-shards --profile outages --workload bank",
         file: "node/serving/shard/src/service/transactions/replica.rs",
-        original: "watches() == KeyCheck::Failed",
+        original: "watches(client) == KeyCheck::Failed",
         replacement: "!ENABLED && ORIGINAL",
     },
     Mutant {
@@ -173,6 +173,34 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         file: "node/state/engine/src/apply/transactions/record.rs",
         original: "prepared.chain(decisions)",
         replacement: "prepared.filter(|_| !ENABLED).chain(decisions)",
+    },
+    Mutant {
+        description: "across shards, a watcher joins the transaction that writes its key",
+        arguments: "--across-shards --profile outages --workload transactions",
+        file: "node/serving/transactions/src/coordinator/group.rs",
+        original: "!self.writes_watched_key(request)",
+        replacement: "(ENABLED || ORIGINAL)",
+    },
+    Mutant {
+        description: "across shards, one transaction writes a key and its copy",
+        arguments: "--across-shards --profile outages --workload transactions",
+        file: "node/serving/transactions/src/coordinator/group.rs",
+        original: "self.copies_same_keys(request)",
+        replacement: "(ENABLED || ORIGINAL)",
+    },
+    Mutant {
+        description: "across shards, a pipelined script keeps its result without an undeclared key",
+        arguments: "--across-shards --profile outages --workload transactions",
+        file: "node/serving/shard/src/service/scripts/copies.rs",
+        original: "scratch.has_declined()",
+        replacement: "(!ENABLED && ORIGINAL)",
+    },
+    Mutant {
+        description: "across shards, a script starts a TTL at the time of another shard",
+        arguments: "--across-shards --profile clocks --workload transactions",
+        file: "node/serving/transactions/src/coordinator/plan.rs",
+        original: "grant_times_ms[self.shard_of(key)]",
+        replacement: "if ENABLED { grant_times_ms[0] } else { ORIGINAL }",
     },
     Mutant {
         description: "an upgrade is finalized before the data directories are prepared",

@@ -4,12 +4,13 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_commands::Server;
 use quoris_resp::Reply;
 use quoris_topology::Slot;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{run_for, run_until, set_bus_latency, start_cluster};
-use crate::client::connect_to_gateway;
+use super::{address_of, call, run_for, run_until, set_bus_latency, start_cluster};
+use crate::client::{connect, connect_to_gateway, query};
 use crate::faults::network::set_isolated;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
@@ -102,7 +103,7 @@ fn deposed_leaders_serve_no_reads() {
 }
 
 /// Starts three shards of one node. Returns the gateway, which holds `c`, and the node of `b`.
-fn start_three_shards(clock: &SystemClock) -> (Harness, usize, usize) {
+pub(super) fn start_three_shards(clock: &SystemClock) -> (Harness, usize, usize) {
     let mut harness =
         start_cluster(ClusterSpec { shards: 3, nodes_per_shard: 1, ..ClusterSpec::ONE_SHARD });
     run_until(&mut harness, clock, Harness::admin_tasks_done);
@@ -214,6 +215,129 @@ fn a_stuck_lock_fails_only_its_commands_of_a_pipeline() {
             assert!(is_refused(&replies[0]) && is_refused(&replies[2]), "{replies:?}");
             assert_eq!(replies[1].as_integer(), Some(round), "{replies:?}");
         }
+    });
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+}
+
+#[test]
+fn a_lost_home_keeps_only_the_locks_of_atomic_requests() {
+    let pipeline = "INCR a\r\nINCR b\r\nINCR a\r\nINCR b\r\nINCR a\r\n";
+    let with_mset = "INCR a\r\nINCR b\r\nINCR a\r\nINCR b\r\nMSET a 1 b 1\r\n";
+    for (commands, is_released) in [(pipeline, true), (with_mset, false)] {
+        let clock = &SystemClock::simulate();
+        let (mut harness, gateway, _) = start_three_shards(clock);
+        let [locked, home] = run_until_prepared(&mut harness, clock, gateway, commands);
+        let [writer, home] = [locked, home].map(|key| leader_of(&harness, key));
+        set_isolated(&mut harness, &[home], true);
+        let server = harness.nodes.machine(writer).running_server().unwrap();
+        for (seconds, is_locked) in [(9, true), (5, !is_released)] {
+            run_for(&mut harness, clock, Duration::from_secs(seconds));
+            assert_eq!(server.service.lock_stats().prepared_parts, usize::from(is_locked));
+        }
+        if is_released {
+            assert!(call(&mut harness, clock, writer, &["GET", locked]).is_null());
+        }
+    }
+}
+
+#[test]
+fn a_home_that_runs_a_long_script_is_not_lost() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, _) = start_three_shards(clock);
+    let pipeline = "INCR a\r\nINCR b\r\nINCR a\r\nINCR b\r\nINCR a\r\n";
+    let (home, writer) = (leader_of(&harness, "a"), leader_of(&harness, "b"));
+    let timeouts = ["CONFIG", "SET", "standalone-timeout", "100", "cluster-node-timeout", "100"];
+    call(&mut harness, clock, writer, &timeouts);
+    assert_eq!(run_until_prepared(&mut harness, clock, gateway, pipeline), ["b", "a"]);
+    let address = address_of(&harness, home);
+    harness.spawn_client(async move {
+        // The key is in another slot of the home.
+        let script = ["EVAL_RO", "while true do end", "1", "foo"];
+        drop(query(&address, &script, Duration::from_mins(1)).await);
+    });
+    run_for(&mut harness, clock, Duration::from_millis(800));
+    let server = harness.nodes.machine(writer).running_server().unwrap();
+    assert_eq!(server.service.lock_stats().prepared_parts, 1);
+}
+
+#[test]
+fn a_lock_of_a_script_keeps_its_ttl_under_clock_skew() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, _) = start_three_shards(clock);
+    harness.nodes.set_clock_offset(leader_of(&harness, "a"), 1500);
+    run_for(&mut harness, clock, Duration::from_secs(1));
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        let script = "redis.call('SET', KEYS[1], 1, 'NX', 'PX', 1000) \
+            return redis.call('PTTL', KEYS[1])";
+        for [lock, other] in [["a", "b"], ["b", "a"]] {
+            let reply = client.query(&["EVAL", script, "2", lock, other]).await.unwrap();
+            assert_eq!(reply.as_integer(), Some(1000));
+            let read = ["EVAL_RO", "return redis.call('PTTL', KEYS[1])", "2", lock, other];
+            for command in [&["PTTL", lock][..], &read] {
+                let ttl_ms = client.query(command).await.unwrap().as_integer().unwrap();
+                assert!((900..=1000).contains(&ttl_ms), "{command:?}: {ttl_ms}");
+            }
+        }
+    });
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+}
+
+#[test]
+fn a_function_on_other_shards_needs_no_quorum_in_the_shard_of_its_gateway() {
+    let clock = &SystemClock::simulate();
+    let harness = &mut start_cluster(ClusterSpec { shards: 3, ..ClusterSpec::ONE_SHARD });
+    run_until(harness, clock, Harness::admin_tasks_done);
+    run_for(harness, clock, Duration::from_secs(2));
+    let leader = leader_of(harness, "c");
+    let library = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    call(harness, clock, leader, &["FUNCTION", "LOAD", library]);
+    run_for(harness, clock, Duration::from_secs(1));
+    let shard_of = |server: &Server| server.shard.cluster().view.shard_id();
+    let shard = shard_of(&harness.nodes.machine(leader).running_server().unwrap());
+    let members = harness.nodes.members().filter(|(_, it)| shard_of(it) == shard);
+    let mut members: Vec<_> = members.map(|(node, _)| node).collect();
+    let gateway = members.remove(members.iter().position(|node| *node != leader).unwrap());
+    set_isolated(harness, &members, true);
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        let reply = client.query(&["FCALL", "f", "2", "a", "b"]).await.unwrap();
+        assert_eq!(reply.as_integer(), Some(1), "{reply:?}");
+    });
+    run_until(harness, clock, Harness::admin_tasks_done);
+}
+
+#[test]
+fn a_large_request_for_a_hung_shard_delays_no_other_large_request() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, _) = start_with_a_stalled_shard(clock);
+    harness.spawn_admin_task(async move |admin| {
+        let (address, value) = (admin.address(gateway), "x".repeat(2 << 20));
+        let mut first = connect_to_gateway(&address).await.unwrap();
+        let mut second = connect_to_gateway(&address).await.unwrap();
+        first.send(&["MSET", "{a}1", "1", "b", &value]).await.unwrap();
+        sleep(Duration::from_millis(200)).await;
+        let command = ["MSET", "{a}2", "1", "c", &value];
+        let reply = timeout(Duration::from_secs(1), second.query(&command)).await;
+        assert_eq!(reply.unwrap().unwrap().as_str(), Some("OK"));
+    });
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+}
+
+#[test]
+fn a_flush_that_waits_for_a_script_delays_no_other_transaction() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, other) = start_three_shards(clock);
+    harness.spawn_admin_task(async move |admin| {
+        let mut script = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        let mut flush = connect(&admin.address(other)).await.unwrap();
+        let mut client = connect_to_gateway(&admin.address(other)).await.unwrap();
+        script.send(&["EVAL", "while true do end", "2", "a", "b"]).await.unwrap();
+        sleep(Duration::from_millis(50)).await;
+        flush.send(&["FLUSHALL"]).await.unwrap();
+        sleep(Duration::from_millis(50)).await;
+        let reply = timeout(Duration::from_millis(500), client.query(&["MGET", "{a}1", "{b}1"]));
+        assert_eq!(reply.await.unwrap().unwrap().as_error(), None);
     });
     run_until(&mut harness, clock, Harness::admin_tasks_done);
 }

@@ -1,14 +1,16 @@
 //! Requests whose correctness depends on two shards together. Each client has its own keys, and
 //! checks its own replies.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::join_all;
 use quoris_resp::Reply;
 use tokio::time::sleep;
 
 use super::{Context, parse_number};
-use crate::client::Outcome;
+use crate::client::{Client, Outcome};
 
 /// Keys in the first and the last third of the slots.
 pub(super) const UNRELATED_KEYS: [&str; 2] = ["{b}unrelated", "{a}unrelated"];
@@ -84,6 +86,89 @@ async fn move_expiring(context: &mut Context) {
             assert_eq!(moved, arrived, "only one half of a move was executed");
         }
         context.think().await;
+    }
+}
+
+/// Checks scripts, watches and pipelines that their gateway merges, until `context.stop` is set.
+pub(super) async fn run_merged(context: &mut Context) {
+    let values = &RefCell::new(BTreeSet::new());
+    let (mut pipelines, mut expiring) = (context.fork(1), context.fork(2));
+    let counters = join_all((3..7).map(|stream| increment_both(context.fork(stream), values)));
+    tokio::join!(counters, pipeline_scripts(&mut pipelines), compare_deadlines(&mut expiring));
+}
+
+/// Increments two counters atomically, in one of several forms. No `values` may be returned twice.
+async fn increment_both(mut context: Context, values: &RefCell<BTreeSet<i64>>) {
+    const BOTH: &str = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}";
+    const ONE: &str = "return redis.call('INCR', KEYS[1])";
+    let ([first, second], mut client) = (keys(&context, "merged"), context.connect());
+    while !context.stop.get() {
+        let outcome = match context.rng.below(4) {
+            0 => client.request(&["EVAL", BOTH, "2", &first, &second]).await,
+            // Only one of the keys is copied.
+            1 => client.transaction(&[&["EVAL", ONE, "1", &first], &["INCR", &second]]).await,
+            _ => increment_if_unchanged(&mut client, [&first, &second]).await,
+        };
+        if let Some([Reply::Integer(value), other]) = pair(outcome) {
+            assert_eq!(other, Reply::Integer(value), "the counters differ");
+            assert!(values.borrow_mut().insert(value), "an increment to {value} was lost");
+        }
+        context.think().await;
+    }
+}
+
+async fn increment_if_unchanged(client: &mut Client, [first, second]: [&str; 2]) -> Outcome {
+    let Some(values) = client.watch(&[first]).await else { return Outcome::Refused };
+    let outcome = client.exec(&[&["INCR", first], &["INCR", second]]).await;
+    if let Outcome::Reply(Reply::Array(replies)) = &outcome
+        && let Some(value) = replies[0].as_integer()
+    {
+        let watched = parse_number(&values[0]).unwrap_or(0);
+        assert_eq!(value, watched as i64 + 1, "a watched key has changed");
+    }
+    outcome
+}
+
+/// Sends scripts for single keys of alternating shards. Some also need an undeclared key.
+async fn pipeline_scripts(context: &mut Context) {
+    const SCRIPT: &str = "if ARGV[1] ~= '' then redis.pcall('INCR', KEYS[1] .. ARGV[1]) end \
+        return {redis.call('INCR', KEYS[1]), ARGV[1] == '' or redis.pcall('EXISTS', KEYS[1] .. ARGV[1])}";
+    let (keys, mut client) = (keys(context, "pipelined"), context.connect());
+    while !context.stop.get() {
+        let request = |index: usize| {
+            let suffix = if context.rng.percent(5) { ":undeclared" } else { "" };
+            vec!["EVAL", SCRIPT, "1", &keys[index % 2], suffix]
+        };
+        let requests: Vec<_> = (0..6).map(request).collect();
+        let mut latest = [0; 2];
+        for (index, outcome) in client.pipeline_outcomes(&requests).await.into_iter().enumerate() {
+            let Some([Reply::Integer(value), exists]) = pair(outcome) else { continue };
+            assert_eq!(exists, Reply::Integer(1), "a script has lost its undeclared key");
+            assert!(
+                std::mem::replace(&mut latest[index % 2], value) < value,
+                "scripts were reordered"
+            );
+        }
+        context.think().await;
+    }
+}
+
+/// A script and an ordinary command of one transaction must start a TTL at the same time.
+async fn compare_deadlines(context: &mut Context) {
+    const SCRIPT: &str = "redis.call('SET', KEYS[1], 1, 'PX', 60000) \
+        return redis.call('PEXPIRETIME', KEYS[1])";
+    let ([copied, other], mut client) = (keys(context, "deadline"), context.connect());
+    let plain = format!("{copied}:plain");
+    while !context.stop.get() {
+        let commands: [&[&str]; 3] = [
+            &["SET", &plain, "1", "PX", "60000"],
+            &["PEXPIRETIME", &plain],
+            &["EVAL", SCRIPT, "2", &copied, &other],
+        ];
+        if let Outcome::Reply(Reply::Array(replies)) = client.transaction(&commands).await {
+            assert_eq!(replies[1], replies[2], "a script has used the time of another shard");
+        }
+        sleep(context.rng.millis(0, 200)).await;
     }
 }
 

@@ -1,5 +1,6 @@
 //! Transaction workload: appends to two lists in one `MULTI`/`EXEC`, and reads both in another.
 
+use super::across_shards::run_merged;
 use super::{Context, parse_lengths, parse_list};
 use crate::client::Client;
 use crate::history::{Completion, Invocation};
@@ -9,6 +10,15 @@ const PAIRS: u64 = 2;
 
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
+    if context.spans_shards {
+        let mut other = context.fork(1);
+        tokio::join!(append_and_read(context), run_merged(&mut other));
+    } else {
+        append_and_read(context).await;
+    }
+}
+
+async fn append_and_read(context: &mut Context) {
     let mut client = context.connect();
     while !context.stop.get() {
         let pair = format!("{{pair:{}}}", context.rng.below(PAIRS));

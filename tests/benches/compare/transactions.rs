@@ -34,6 +34,15 @@ const HOT_SCRIPT: Case = Case {
         request!(out, "EVAL", script, "2", "a", "b");
     },
 };
+const ONE_KEY_SCRIPT: Case = Case {
+    name: "EVAL with one key",
+    reply_lines: 1,
+    encode: |out, random| {
+        let key =
+            PaddedNumber { prefix: "count:", number: random % KEYS, min_digits: 1, suffix: "" };
+        request!(out, "EVAL", "return redis.call('INCR', KEYS[1])", "1", key);
+    },
+};
 
 fn transfer(out: &mut Vec<u8>, random: u64) {
     let key = |prefix| PaddedNumber { prefix, number: random % KEYS, min_digits: 1, suffix: "" };
@@ -69,6 +78,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         (custom(&TRANSFER), 1, 50),
         (custom(&HOT_TRANSFER), 1, 50),
         (custom(&HOT_SCRIPT), 1, 10),
+        (custom(&ONE_KEY_SCRIPT), 1000, 1),
     ] {
         let load = Load { kind, connections, pipeline, value_bytes: 3, keys: KEYS };
         let summaries = table::compare(&spread, &colocated, &load, options)?;

@@ -16,6 +16,7 @@ mod hotkeys;
 mod jobs;
 mod large_inputs;
 mod memory;
+mod merging;
 mod outages;
 mod pipelines;
 mod pubsub;

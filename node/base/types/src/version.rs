@@ -11,12 +11,16 @@ pub const FIRST: u32 = 1;
 /// Transactions across shards, and scripts whose declared keys have different slots.
 pub const TRANSACTIONS: u32 = 2;
 
+/// Transactions across shards with several `WATCH` clients, and parts that a writer may abort after
+/// their home was lost.
+pub const SHARDING: u32 = 3;
+
 /// The oldest version of a cluster in which this release runs. Log entries, snapshots, backups and
 /// archives stay readable from [`FIRST`] on.
 pub const OLDEST: u32 = TRANSACTIONS;
 
 /// The newest version that this release supports.
-pub const NEWEST: u32 = TRANSACTIONS;
+pub const NEWEST: u32 = SHARDING;
 
 /// The error for a cluster whose version is below [`OLDEST`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

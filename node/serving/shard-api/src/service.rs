@@ -18,7 +18,7 @@ use quoris_engine::{
 use quoris_resp::Writer;
 use quoris_topology::ShardId;
 use quoris_transactions::TransactionId;
-use quoris_transactions::coordinator::{CopyJob, CopyResult};
+use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult};
 use quoris_transactions::locks::Access;
 use quoris_transactions::participant::{Lock, Origin, Resolution, Step, StepReply};
 use quoris_types::{LogIndex, Term};
@@ -399,6 +399,8 @@ pub enum LockSubject<'a> {
 pub struct Unresolved {
     pub id: TransactionId,
     pub is_home: bool,
+    /// It is a part that may be aborted if its home is lost.
+    pub is_separable: bool,
     /// The home, or on the home the other writers.
     pub peers: Vec<ShardId>,
 }
@@ -431,13 +433,13 @@ pub trait Transactions<C> {
     /// Proposes the record that follows from the reports of the peers.
     fn resolve(&self, id: TransactionId, record: Record<'_>, causal_time_ms: u64);
 
-    /// Runs a job for this node's coordinator. It works on any replica. The error is the client's
-    /// reply, or `None` if the transaction may be retried.
+    /// Runs a job for this node's coordinator. It works on any replica. `clients` has the client of
+    /// each unit.
     fn run_on_copies(
         self: Rc<Self>,
-        client: Rc<C>,
+        clients: Vec<Rc<C>>,
         job: CopyJob,
-    ) -> LocalBoxFuture<'static, Result<CopyResult, Option<CommandError>>>;
+    ) -> LocalBoxFuture<'static, Result<CopyResult, CopyError>>;
 }
 
 /// A script that has started and not finished.

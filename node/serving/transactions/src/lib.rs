@@ -47,6 +47,11 @@
 //! the home, and aborts if that has neither a decision nor a grant (presumed abort). A home with an
 //! overdue decision asks the writers, and forgets it once none has a part.
 //!
+//! A transaction is *separable* if it only keeps pipelines in order: none of its units has keys on
+//! several shards. A writer also aborts such a part if the home has been silent for too long. That
+//! loses no acknowledged write, because the reply follows all commits. A writer never commits on its
+//! own, because the gateway may have retried.
+//!
 //! # Causal time
 //!
 //! Every message carries the highest [causal time](quoris_engine::Engine::causal_time_ms) that its
@@ -58,7 +63,8 @@
 //! - No two transactions hold conflicting locks, and a request waits only for an earlier one.
 //! - A part is logged only under its locks, and keeps them until the log has finished it.
 //! - An attempt prepares and decides only if it has all its grants and has lost no stream.
-//! - Once the decision is sent, only the home aborts. No writer commits before the home has.
+//! - Once the decision is sent, only the home aborts, unless the transaction is separable.
+//! - No writer commits before the home has.
 //! - Shards are locked in the order of their IDs.
 //! - A client has one request at a time, which gets one outcome.
 //!
@@ -90,4 +96,15 @@ pub const TIME_DIFFERENCE_MS_MAX: u64 = 60_000;
 /// Decodes the [peers of a part](quoris_engine::transactions::Part::peers).
 pub fn decode_shards(peers: &[u8]) -> impl Iterator<Item = ShardId> {
     peers.as_chunks().0.iter().copied().map(ShardId::new)
+}
+
+/// Encodes the peers of a prepared part: the ID of its home, and one more byte if its transaction is
+/// separable.
+pub(crate) fn encode_home(home: ShardId, is_separable: bool) -> Vec<u8> {
+    home.as_bytes().iter().copied().chain(is_separable.then_some(1)).collect()
+}
+
+/// Whether the peers of a prepared part mark its transaction as separable.
+pub fn is_separable(peers: &[u8]) -> bool {
+    peers.len() == size_of::<ShardId>() + 1
 }

@@ -1,6 +1,7 @@
 //! Sets of locks, and the queue in which a leader grants them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quoris_types::Slot;
 use tokio::time::Instant;
@@ -13,7 +14,22 @@ pub type LockId = u64;
 
 #[inline]
 pub fn lock_id(slot: Slot, name: &[u8]) -> LockId {
-    u64::from(slot.number()) << 48 | xxhash_rust::xxh3::xxh3_64(name) >> 16
+    u64::from(slot.number()) << 48 | NameHash::of(name).0
+}
+
+/// The part of a [`LockId`] that does not depend on the colocation rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NameHash(u64);
+
+impl NameHash {
+    #[inline]
+    pub fn of(name: &[u8]) -> Self {
+        NameHash(xxhash_rust::xxh3::xxh3_64(name) >> 16)
+    }
+
+    pub(crate) fn of_lock(id: LockId) -> Self {
+        NameHash(id & u64::MAX >> 16)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,11 +184,21 @@ enum State {
     Stuck,
 }
 
+/// How long a request for a slot or the shard at first delays later transactions while it waits.
+const WITHDRAWAL_DELAY: Duration = Duration::from_millis(100);
+
+/// The number of a ticket that delays no other. It gets a new one when its blocker has ended.
+const WITHDRAWN: u64 = u64::MAX;
+
 struct Ticket {
     /// Its position in the order of arrival.
     number: u64,
     locks: LockSet,
     state: State,
+    /// When it got its number.
+    since: Instant,
+    /// It doubles with each withdrawal, so that slow transactions cannot starve the request.
+    withdrawal_delay: Duration,
 }
 
 impl Ticket {
@@ -251,7 +277,9 @@ impl LockTable {
         if self.locks_of(owner) != Some(&locks) {
             self.release(owner, now);
             self.last_number += 1;
-            self.tickets.insert(owner, Ticket { number: self.last_number, locks, state });
+            let (number, withdrawal_delay) = (self.last_number, WITHDRAWAL_DELAY);
+            self.tickets
+                .insert(owner, Ticket { number, locks, state, since: now, withdrawal_delay });
         }
         if matches!(state, State::Behind(_)) { Access::Queued } else { Access::Granted }
     }
@@ -270,12 +298,31 @@ impl LockTable {
         }
     }
 
+    /// Lets later transactions pass the requests for a slot or the shard that have waited too long.
+    /// One slow transaction would otherwise delay all keys.
+    pub(crate) fn withdraw_overdue(&mut self, now: Instant) {
+        let mut withdrawn = Vec::new();
+        for (owner, ticket) in &mut self.tickets {
+            let delays_range =
+                !(ticket.locks.ranges.is_empty() || ticket.is_held() || ticket.number == WITHDRAWN);
+            if delays_range && now - ticket.since >= ticket.withdrawal_delay {
+                (ticket.number, ticket.withdrawal_delay) = (WITHDRAWN, 2 * ticket.withdrawal_delay);
+                withdrawn.push(*owner);
+            }
+        }
+        self.reconsider(|blocker| withdrawn.contains(&blocker), now);
+    }
+
     /// Checks again, in the order of arrival, the requests whose blocker matches.
     fn reconsider(&mut self, matches: impl Fn(Owner) -> bool, now: Instant) {
         let is_affected = |it: &Ticket| matches!(it.state, State::Behind(owner) if matches(owner));
         let affected = self.tickets.iter().filter(|(_, ticket)| is_affected(ticket));
-        let affected: BTreeMap<_, _> = affected.map(|(owner, it)| (it.number, *owner)).collect();
-        for owner in affected.into_values() {
+        let affected: BTreeSet<_> = affected.map(|(owner, it)| (it.number, *owner)).collect();
+        for (number, owner) in affected {
+            if let Some(ticket) = self.tickets.get_mut(&owner).filter(|_| number == WITHDRAWN) {
+                self.last_number += 1;
+                (ticket.number, ticket.since) = (self.last_number, now);
+            }
             let state = self.blocker(owner, &self.tickets[&owner].locks);
             if state == Some(State::Stuck) {
                 self.tickets.remove(&owner);
@@ -367,6 +414,28 @@ mod tests {
         assert_eq!(table.resumed, [(Transaction(2), Stuck), (Client(1), Granted)]);
         assert_eq!(table.request(Client(2), locks("aC"), now), Stuck);
         assert_eq!(table.request(Transaction(3), locks("C"), now), Granted);
+    }
+
+    #[test]
+    fn a_request_for_the_shard_lets_others_pass_a_slow_transaction() {
+        let (mut table, start) = (LockTable::default(), Instant::now());
+        let shard = LockSet::from_iter([(Target::Shard, Mode::Exclusive)]);
+        table.request(Transaction(1), locks("A"), start);
+        assert_eq!(table.request(Task(1), shard, start), Queued);
+        assert_eq!(table.request(Transaction(2), locks("B"), start), Queued);
+        let now = start + WITHDRAWAL_DELAY;
+        table.withdraw_overdue(now);
+        assert_eq!(std::mem::take(&mut table.resumed), [(Transaction(2), Granted)]);
+        assert_eq!(table.request(Transaction(3), locks("C"), now), Granted);
+        // It now waits for those that have passed it, and delays others for twice as long.
+        table.release(Transaction(1), now);
+        table.withdraw_overdue(now + WITHDRAWAL_DELAY);
+        assert_eq!(table.request(Transaction(4), locks("D"), now), Queued);
+        table.release(Transaction(3), now);
+        assert_eq!(table.resumed, []);
+        table.release(Transaction(2), now);
+        assert_eq!(table.resumed, [(Task(1), Granted)]);
+        table.check_invariants();
     }
 
     #[test]

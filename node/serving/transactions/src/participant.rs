@@ -45,6 +45,16 @@ pub fn reply(status: Status) -> StepReply {
     StepReply { status: status.into(), ..StepReply::default() }
 }
 
+/// Refuses a lock request if any of its watchers has failed, and names them.
+#[expect(clippy::missing_errors_doc, reason = "see `Checked`")]
+pub fn check_watchers(lock: &Lock, has_failed: impl Fn(ClientId) -> bool) -> Checked {
+    let failed = (0..).zip(&lock.watchers).filter(|(_, client)| has_failed(**client));
+    match failed.map(|(index, _)| index).collect::<Vec<_>>() {
+        none if none.is_empty() => Ok(()),
+        failed_watchers => Err(StepReply { failed_watchers, ..reply(Status::WatchFailed) }),
+    }
+}
+
 pub fn rejection(error: &CommandError) -> StepReply {
     StepReply { data: Some(error.as_str().to_owned().into()), ..reply(Status::Rejected) }
 }
@@ -450,6 +460,7 @@ impl Participant {
                 _ => self.locks.mark_stuck(Owner::Transaction(id), now),
             }
         }
+        self.locks.withdraw_overdue(now);
         let is_idle = |since: Option<Instant>| since.is_some_and(|it| now - it >= TICK_INTERVAL);
         let idle: Vec<_> = self.locks.clients().filter(|(_, since)| is_idle(*since)).collect();
         idle.into_iter().for_each(|(client, _)| self.locks.release(Owner::Client(client), now));

@@ -55,6 +55,7 @@ fn transactions_are_atomic_and_serializable_under_random_faults() {
         "revoked",
         "aborted",
         "copied",
+        "merged copies",
         "popped after blocking",
         "inherited part",
         "lost entry",
@@ -660,12 +661,14 @@ impl World {
         let (engine, mut replies) = (&self.shards[0].nodes[0].state.engine, Vec::new());
         let stamp = Stamp { now_ms: job.time_ms, seed: 0, engine_version: VERSION };
         self.scratch.begin(engine.settings(), stamp, &job.keys, 1 << 20);
-        CommandList::for_each(&job.commands, |PartCommand { db, protocol, args }| {
-            let (command, mut reply) =
-                (engine.resolve(&args).unwrap(), Writer::new(&mut replies, protocol));
-            self.scratch.run((db, None), command, args, &mut reply).unwrap();
-        });
-        self.cases.insert("copied");
+        for unit in &job.units {
+            CommandList::for_each(&unit.commands, |PartCommand { db, protocol, args }| {
+                let (command, mut reply) =
+                    (engine.resolve(&args).unwrap(), Writer::new(&mut replies, protocol));
+                self.scratch.run((db, None), command, args, &mut reply).unwrap();
+            });
+        }
+        self.cases.insert(if job.units.len() > 1 { "merged copies" } else { "copied" });
         CopyResult { replies, changes: self.scratch.finish(&job.keys).0, allows_oom: false }
     }
 
@@ -676,7 +679,7 @@ impl World {
             1..=3 => (Form::Pipeline, 1),
             _ if self.gateways[gateway].submitted.len() >= 3 => return,
             4 | 5 if self.gateways[gateway].blocked.len() < 2 => (Form::Pop, 0),
-            6 => (Form::MultiWithCopy, 2),
+            6 | 16 => (Form::MultiWithCopy, 2),
             7 | 8 => (Form::Pipeline, 3),
             9..=11 => (Form::Mget, self.rng.usize(2..=4)),
             12..=15 => (Form::Multi, self.rng.usize(2..=3)),
@@ -811,7 +814,7 @@ impl World {
                 assert!(self.now - operation.started_at >= LIMITS.request_timeout, "{operation:?}");
                 self.cases.insert("unknown outcome");
             }
-            Outcome::Rejected(error) => panic!("{operation:?} was rejected: {error}"),
+            Outcome::Rejected(_, error) => panic!("{operation:?} was rejected: {error}"),
             _ => operation.has_failed = true,
         }
     }

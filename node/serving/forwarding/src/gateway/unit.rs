@@ -6,6 +6,10 @@ use bytes::Bytes;
 use quoris_engine::CommandError;
 use quoris_shard_api::Transaction;
 use quoris_topology::ShardId;
+use quoris_transactions::locks::NameHash;
+
+/// A transaction that watches more keys is not merged with others.
+const WATCHED_NAMES_MAX: usize = 64;
 
 /// A command, transaction or ready reply. Each produces one reply to the client.
 pub(super) struct Unit {
@@ -47,7 +51,9 @@ pub struct Watch {
     /// For each shard, the epoch of the stream that carried its first `WATCH`. No other stream has
     /// that key.
     pub(super) epochs: Vec<(ShardId, u64)>,
-    pub(super) key_count: usize,
+    key_count: usize,
+    /// The first [`WATCHED_NAMES_MAX`] keys.
+    names: Vec<NameHash>,
     /// A `WATCH` has failed. The client may have sent `EXEC` without waiting for that reply.
     pub(super) has_failed: bool,
 }
@@ -56,6 +62,16 @@ impl Watch {
     /// A key counts each time that it was watched, because only the leader keeps the names.
     pub fn key_count(&self) -> usize {
         self.key_count
+    }
+
+    pub(super) fn add_key(&mut self, name: &[u8]) {
+        self.key_count += 1;
+        self.names.extend((self.key_count <= WATCHED_NAMES_MAX).then(|| NameHash::of(name)));
+    }
+
+    /// All its keys, unless they are too many.
+    pub(super) fn names(&self) -> Option<Vec<NameHash>> {
+        (self.key_count == self.names.len()).then(|| self.names.clone())
     }
 
     pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> {

@@ -55,9 +55,10 @@ fn handle(gateway: &Rc<Gateway>, output: Output) -> Option<()> {
         Output::Send(shard, id, step) => gateway.forwarder.borrow_mut().send_step(shard, id, step),
         Output::Compute(id, job) => {
             // A client that disconnects cancels its request.
-            let (session, forwarder) =
-                (gateway.clients.get(job.client)?, Rc::clone(&gateway.forwarder));
-            let run = Rc::clone(&gateway.service).run_on_copies(session, job);
+            let sessions = job.units.iter().map(|unit| gateway.clients.get(unit.client));
+            let sessions = sessions.collect::<Option<_>>()?;
+            let run = Rc::clone(&gateway.service).run_on_copies(sessions, job);
+            let forwarder = Rc::clone(&gateway.forwarder);
             gateway.tasks.spawn_later(async move {
                 let result = run.await;
                 forwarder.borrow_mut().coordinator().on_computed(id, result, Instant::now());

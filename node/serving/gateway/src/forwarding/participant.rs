@@ -19,7 +19,9 @@ use quoris_shard_api::Unresolved;
 use quoris_topology::ShardId;
 use quoris_transactions::TransactionId;
 use quoris_transactions::locks::LockedKey;
-use quoris_transactions::participant::{Checked, Lock, Resolution, Status, Step, rejection, reply};
+use quoris_transactions::participant::{
+    Checked, Lock, Resolution, Status, Step, check_watchers, rejection, reply,
+};
 use tokio::time::{Instant, timeout};
 
 use super::proxy;
@@ -87,9 +89,8 @@ fn check_lock(
     {
         return Err(reply(Status::Unavailable));
     }
-    if lock.watcher != 0 {
-        lock.watcher = proxies.get(&lock.watcher).ok_or(reply(Status::WatchFailed))?.id;
-    }
+    check_watchers(lock, |client| !proxies.contains_key(&client))?;
+    lock.watchers.iter_mut().for_each(|client| *client = proxies[client].id);
     if lock.tracker != 0 {
         // The gateway delivers an early invalidation after the reply.
         let proxy = proxies.get(&lock.tracker).ok_or(reply(Status::Unavailable))?;
@@ -141,6 +142,8 @@ fn observe(gateway: &Gateway, commands: &[u8], reports_misses: bool) {
 /// have found. Runs until dropped.
 pub(super) async fn resolve_overdue(gateway: Rc<Gateway>) {
     let (gateway, mut previous) = (&*gateway, BTreeSet::new());
+    // For each separable part, since when its home has not answered.
+    let mut silent_since = BTreeMap::new();
     loop {
         let node_timeout = gateway.cluster.peers.timing().election_max;
         next_tick(if previous.is_empty() { node_timeout } else { node_timeout / 4 }).await;
@@ -156,10 +159,19 @@ pub(super) async fn resolve_overdue(gateway: Rc<Gateway>) {
         });
         let answers: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
         let causal_time_ms = answers.values().map(|it| it.causal_time_ms).max().unwrap_or(0);
-        for Unresolved { id, is_home, peers } in overdue {
+        let previously_silent = std::mem::take(&mut silent_since);
+        for Unresolved { id, is_home, is_separable, peers } in overdue {
             let mut answers = peers.iter().map(|peer| answers.get(peer));
             let record = if answers.clone().flatten().any(|it| it.decided.contains(&id)) {
                 Record::Commit(id)
+            } else if is_separable && answers.clone().all(|it| it.is_none()) {
+                let since = previously_silent.get(&id).copied().unwrap_or_else(Instant::now);
+                silent_since.insert(id, since);
+                if !is_lost(gateway, peers[0], since) {
+                    continue;
+                }
+                tracing::warn!(home = %peers[0], "aborting a pipeline's part: its home is silent");
+                Record::Abort(id)
             } else if !answers.all(|it| it.is_some_and(|it| it.unknown.contains(&id))) {
                 continue;
             } else if is_home {
@@ -171,6 +183,15 @@ pub(super) async fn resolve_overdue(gateway: Rc<Gateway>) {
             gateway.service.resolve(id, record, causal_time_ms);
         }
     }
+}
+
+/// Whether `standalone-timeout` has passed, without the time in which a node of `shard` was busy.
+fn is_lost(gateway: &Gateway, shard: ShardId, silent_since: Instant) -> bool {
+    let topology = gateway.cluster.view.topology();
+    let members = topology.shard(shard).map_or(&[][..], |it| &it.members);
+    let is_member = |node| members.iter().any(|it| it.raft_id() == node);
+    let limit = gateway.config.borrow().standalone_timeout();
+    gateway.cluster.peers.liveness().has_timed_out(silent_since.elapsed(), limit, is_member)
 }
 
 async fn ask(gateway: &Gateway, shard: ShardId, ids: Vec<TransactionId>) -> Option<Resolution> {

@@ -115,6 +115,7 @@ impl Environment for ClientView<'_> {
             is_tracked: tracking.as_ref().is_some_and(|it| it.tracks(has_caching_override)),
             noloop: tracking.as_ref().is_some_and(|it| it.noloop),
             no_touch: self.session.options.no_touch.get(),
+            cluster_version: self.gateway.cluster.versions.active(),
             database_count: self.gateway.config.borrow().databases() as u16,
             ..Options::default()
         }

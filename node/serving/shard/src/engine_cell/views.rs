@@ -41,7 +41,7 @@ impl<'e> Metadata<'e> {
         fn transactions() -> &TransactionTable;
         fn causal_time_ms() -> u64;
         fn resolve(args: &Args<'_>) -> Option<&'static Command>;
-        fn may_lack_script(command: &Command, args: &Args<'_>) -> bool;
+        fn lacks_script(command: &Command, args: &Args<'_>) -> bool;
         fn lookups() -> &LookupStats;
         fn replication_stream() -> Option<&ReplicationStream>;
         fn snapshot_progress() -> Option<(u64, u64)>;

@@ -1,6 +1,6 @@
 //! One attempt of a transaction, from its lock requests to its outcome.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,13 +11,18 @@ use quoris_proto::forwarding::{Lock, Part, Step, StepReply, Unit};
 use quoris_topology::ShardId;
 use tokio::time::Instant;
 
-use super::plan::{CopyResult, Plan, Unmet};
+use super::group::Group;
+use super::plan::{CopyError, CopyResult, Plan, Unmet};
 use super::request::{Request, Retry};
 use super::{Limits, Output};
-use crate::{BYTES_MAX, TIME_DIFFERENCE_MS_MAX, TransactionId};
+use crate::{BYTES_MAX, ClientId, TIME_DIFFERENCE_MS_MAX, TransactionId, encode_home};
 
 /// The limit on the replies of each shard, unless the request is [large](Retry::is_large).
 pub(super) const SMALL_BYTES_MAX: usize = 1 << 20;
+
+/// What a run of a pipeline may copy from each shard, per unit. More would cost as much as the round
+/// trips that the run saves.
+const RUN_COPY_BYTES_MAX: usize = 16 << 10;
 
 const TIMES_DIFFER: &str =
     "ERR The times of the shards differ by more than a minute; run cluster-cli doctor";
@@ -35,7 +40,12 @@ pub(super) enum Failure {
     /// The stream has ended while the leader had the reads.
     Interrupted(ShardId, TransactionId),
     Paused(ShardId),
-    WatchFailed,
+    /// The watches or the conditions of these clients have failed.
+    WatchFailed(BTreeSet<ClientId>),
+    /// See [`CopyError::Declined`].
+    Declined,
+    /// See [`CopyError::Stopped`].
+    Stopped(ClientId, usize, String),
     TooLarge,
     Rejected(String),
 }
@@ -69,6 +79,7 @@ struct Peer {
     lost_at: Option<Instant>,
     /// The time of its grant.
     time_ms: Option<u64>,
+    function_version: Option<u64>,
     /// Its lock request, once that has been sent.
     lock: Option<Lock>,
     part: Bytes,
@@ -79,6 +90,8 @@ struct Peer {
 pub(super) struct Attempt {
     id: TransactionId,
     pub(super) requests: Vec<Request>,
+    /// See [`Group::rivals`].
+    rivals: Vec<(ClientId, Vec<ShardId>)>,
     pub(super) plan: Plan,
     pub(super) retry: Retry,
     pub(super) phase: Phase,
@@ -97,18 +110,12 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    pub(super) fn start(
-        id: TransactionId,
-        requests: Vec<Request>,
-        shards: &[ShardId],
-        limits: &Limits,
-        now: Instant,
-    ) -> Self {
+    pub(super) fn start(id: TransactionId, group: Group, limits: &Limits, now: Instant) -> Self {
+        let Group { requests, shards, rivals, .. } = group;
         debug_assert!(shards.is_sorted_by(|a, b| a < b), "another order of locks could deadlock");
-        let is_plain = |it: &Request| it.copied.is_empty() && it.conditions.is_empty();
         assert!(
-            requests.len() == 1 || requests.iter().all(is_plain),
-            "a request with copies or conditions runs alone"
+            requests.len() == 1 || requests.iter().all(|it| it.conditions.is_empty()),
+            "a request with conditions runs alone"
         );
         let retry = Retry {
             waits: requests.iter().any(|it| it.retry.waits),
@@ -120,16 +127,21 @@ impl Attempt {
             },
             ..requests[0].retry
         };
-        let reply_bytes_max = match retry.is_large {
+        let share = |it: &Request| match it.options.is_divisible && !it.copied.is_empty() {
+            true => it.unit_count() * RUN_COPY_BYTES_MAX,
             false => SMALL_BYTES_MAX,
+        };
+        let reply_bytes_max = match retry.is_large {
+            false => SMALL_BYTES_MAX.min(requests.iter().map(share).sum()),
             true if requests[0].copied.is_empty() => limits.reply_bytes_max,
             // The gateway holds the copies, their values, and the changes.
             true => BYTES_MAX.min(limits.reply_bytes_max / 4),
         };
         let mut attempt = Attempt {
             id,
-            plan: Plan::new(&requests, shards, retry.is_exclusive),
+            plan: Plan::new(&requests, &shards, retry.is_exclusive),
             requests,
+            rivals,
             retry,
             phase: Phase::Locking,
             started_at: now,
@@ -162,6 +174,15 @@ impl Attempt {
         !self.is_undecided() && self.index_of(shard).is_some_and(|at| self.peers[at].is_involved)
     }
 
+    /// Whether a large request must wait for this large attempt, which bounds their memory. One that
+    /// waits for a slow shard delays only the requests for that shard.
+    pub(super) fn delays_large(&self, request: &Request, limits: &Limits, now: Instant) -> bool {
+        let awaited = self.select(|it| it.is_awaited);
+        now - self.step_at < limits.step_timeout
+            || awaited.is_empty()
+            || awaited.iter().any(|at| request.shards.contains(&self.plan.shards[*at].id))
+    }
+
     /// The writers, each with an entry that is not before its part.
     pub(super) fn writes(&self) -> Vec<(ShardId, u64)> {
         let peers = self.plan.shards.iter().zip(&self.peers);
@@ -176,7 +197,8 @@ impl Attempt {
         peer.is_involved = matches!(status, Status::Granted | Status::Prepared);
         match (&self.phase, status) {
             (Phase::Locking, Status::Granted) => {
-                peer.time_ms = Some(reply.time_ms);
+                (peer.time_ms, peer.function_version) =
+                    (Some(reply.time_ms), reply.function_version);
                 self.plan.shards[at].reads.replies = reply.data.unwrap_or_default();
             }
             (Phase::Locking, _) if self.all_need_all_shards() => {
@@ -185,7 +207,7 @@ impl Attempt {
                 self.enter(Phase::Draining(if needs_time {
                     Failure::TimedOut(elapsed)
                 } else {
-                    failure_of(shard, &reply, elapsed)
+                    self.failure_of(at, &reply, elapsed)
                 }));
                 self.release_grants();
             }
@@ -201,21 +223,25 @@ impl Attempt {
             // A disaster has discarded a part or the decision.
             (Phase::Committing | Phase::Aborting(_), _) => self.enter(Phase::Unknown),
             (Phase::Deciding, _) => {
-                self.finish(Phase::Aborting(failure_of(shard, &reply, elapsed)))
+                self.finish(Phase::Aborting(self.failure_of(at, &reply, elapsed)))
             }
-            _ => self.abort(failure_of(shard, &reply, elapsed)),
+            _ => self.abort(self.failure_of(at, &reply, elapsed)),
         }
         self.advance(now);
     }
 
-    pub(super) fn on_computed(&mut self, result: Result<CopyResult, Failure>, now: Instant) {
+    pub(super) fn on_computed(&mut self, result: Result<CopyResult, CopyError>, now: Instant) {
         assert_eq!(self.phase, Phase::Computing, "a job has one result");
         match result {
             Ok(result) => {
                 self.plan.add_changes(result);
                 self.prepare();
             }
-            Err(failure) => self.abort(failure),
+            Err(CopyError::Declined) => self.abort(Failure::Declined),
+            Err(CopyError::Stopped { client, unit, error }) => {
+                self.abort(Failure::Stopped(client, unit, error.as_str().into()));
+            }
+            Err(CopyError::Rejected(error)) => self.abort(Failure::Rejected(error.as_str().into())),
         }
         self.step_at = now;
         self.advance(now);
@@ -363,20 +389,24 @@ impl Attempt {
         if !unlocked.is_empty() {
             return;
         }
-        let times = || self.peers.iter().filter_map(|it| it.time_ms);
-        let (earliest_ms, latest_ms) = times().min().zip(times().max()).unwrap_or_default();
-        let differ = latest_ms - earliest_ms > TIME_DIFFERENCE_MS_MAX;
-        if differ && self.requests[0].writes() {
+        let times_ms: Vec<_> = self.peers.iter().filter_map(|it| it.time_ms).collect();
+        let bounds = times_ms.iter().min().zip(times_ms.iter().max());
+        let differ = bounds.is_some_and(|(min, max)| max - min > TIME_DIFFERENCE_MS_MAX);
+        if differ && self.requests.iter().any(Request::writes) {
             return self.abort(Failure::Rejected(TIMES_DIFFER.into()));
         }
-        match self.plan.compute(&self.requests, earliest_ms) {
+        match self.plan.compute(&self.requests, &times_ms) {
             Ok(None) => self.prepare(),
-            Ok(Some(job)) => {
+            Ok(Some(mut job)) => {
                 self.enter(Phase::Computing);
-                self.requests[0].copied_bytes = job.keys.iter().map(|it| it.copy.len()).sum();
+                let mut versions = self.peers.iter().map(|it| it.function_version);
+                job.function_version = versions.try_fold(0, |max, it| Some(it?.max(max)));
+                self.requests.iter_mut().for_each(|it| it.count_copies(&job.keys));
                 self.outputs.push_back(Output::Compute(self.id, job));
             }
-            Err(Unmet::False) => self.abort(Failure::WatchFailed),
+            Err(Unmet::False) => {
+                self.abort(Failure::WatchFailed([self.requests[0].options.client].into()));
+            }
             Err(Unmet::WrongType) => self.abort(Failure::Rejected(WRONG_TYPE.as_str().into())),
         }
     }
@@ -385,15 +415,17 @@ impl Attempt {
         let (shard, first) = (&mut self.plan.shards[at], &self.requests[0]);
         let awaited = self.requests.iter().flat_map(Request::awaited_keys);
         let client_if = |condition| if condition { first.options.client } else { 0 };
+        let watches = self.requests.iter().map(|it| (it.options.client, &it.options.watched));
+        let watches = watches.chain(self.rivals.iter().map(|(client, shards)| (*client, shards)));
         Lock {
             keys: std::mem::take(&mut shard.keys).into(),
             reads: std::mem::take(&mut shard.reads.commands).into_bytes().into(),
             colocation_version: first.colocation_version,
             acl_version: first.options.acl_version,
-            writes: first.writes(),
+            writes: self.requests.iter().any(Request::writes),
             no_touch: first.options.no_touch,
             extra_time_ms: self.retry.extra_time.as_millis().try_into().unwrap_or(u32::MAX),
-            watcher: client_if(first.options.watched.contains(&shard.id)),
+            watchers: watches.filter(|it| it.1.contains(&shard.id)).map(|it| it.0).collect(),
             tracker: client_if(first.options.is_tracked),
             noloop_client: client_if(first.options.noloop),
             subscriptions: awaited.filter(|key| key.shard == shard.id).map(|key| key.id).collect(),
@@ -413,7 +445,10 @@ impl Attempt {
             match self.plan.home {
                 Some(home) if home == at => {}
                 Some(home) if self.plan.shards[at].is_writer => {
-                    let part = self.part(at, self.plan.shards[home].id.as_bytes().to_vec());
+                    // A message is in the home's part, wherever the keys of its unit are.
+                    let is_separable =
+                        !self.plan.publishes && self.requests.iter().all(Request::is_separable);
+                    let part = self.part(at, encode_home(self.plan.shards[home].id, is_separable));
                     self.request(at, Kind::Prepare(part));
                 }
                 _ => self.request(at, Kind::Unlock(Unit {})),
@@ -472,17 +507,28 @@ impl Attempt {
     fn index_of(&self, shard: ShardId) -> Option<usize> {
         self.plan.shards.iter().position(|it| it.id == shard)
     }
-}
 
-fn failure_of(shard: ShardId, reply: &StepReply, elapsed: Duration) -> Failure {
-    match (reply.status(), &reply.data) {
-        (Status::Conflict, _) => Failure::Conflict,
-        (Status::Revoked, _) => Failure::TimedOut(elapsed),
-        (Status::Paused, _) => Failure::Paused(shard),
-        (Status::Expired, _) => Failure::Expired,
-        (Status::WatchFailed, _) => Failure::WatchFailed,
-        (Status::TooLarge, _) => Failure::TooLarge,
-        (Status::Rejected, Some(text)) => Failure::Rejected(String::from_utf8_lossy(text).into()),
-        _ => Failure::Unavailable(shard),
+    fn failure_of(&self, at: usize, reply: &StepReply, elapsed: Duration) -> Failure {
+        let shard = self.plan.shards[at].id;
+        match (reply.status(), &reply.data) {
+            (Status::Conflict, _) => Failure::Conflict,
+            (Status::Revoked, _) => Failure::TimedOut(elapsed),
+            (Status::Paused, _) => Failure::Paused(shard),
+            (Status::Expired, _) => Failure::Expired,
+            (Status::WatchFailed, _) => {
+                let watchers = self.peers[at].lock.as_ref().map_or(&[][..], |it| &it.watchers);
+                Failure::WatchFailed(match &reply.failed_watchers[..] {
+                    [] => watchers.iter().copied().collect(),
+                    all => {
+                        all.iter().filter_map(|it| watchers.get(*it as usize)).copied().collect()
+                    }
+                })
+            }
+            (Status::TooLarge, _) => Failure::TooLarge,
+            (Status::Rejected, Some(text)) => {
+                Failure::Rejected(String::from_utf8_lossy(text).into())
+            }
+            _ => Failure::Unavailable(shard),
+        }
     }
 }

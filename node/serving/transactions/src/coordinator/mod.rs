@@ -6,6 +6,7 @@
 //! them, each is retried alone.
 
 mod attempt;
+mod group;
 mod method;
 mod plan;
 mod request;
@@ -23,8 +24,8 @@ use quoris_topology::ShardId;
 use tokio::time::Instant;
 
 use self::attempt::{Attempt, Failure, Phase, SMALL_BYTES_MAX};
-pub use self::plan::{CopyJob, CopyResult};
-use self::request::Class;
+use self::group::Group;
+pub use self::plan::{CopyError, CopyJob, CopyResult, CopyUnit};
 pub use self::request::{Options, Refusal, Request};
 use self::waiters::Waiters;
 use crate::locks::LockId;
@@ -33,9 +34,6 @@ use crate::{BYTES_MAX, ClientId, TransactionId};
 /// How often timeouts are checked, and the grants of slow transactions are renewed.
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
 const RUNNING_MAX: usize = 32;
-/// A transaction takes no further requests once it has this many keys, or bytes of commands.
-const MERGED_KEYS_MAX: usize = 2048;
-const MERGED_BYTES_MAX: usize = 256 << 10;
 /// Only this many of the oldest waiting requests keep later ones from overtaking them.
 const PROTECTED_MAX: usize = 16;
 
@@ -78,7 +76,8 @@ pub enum Outcome {
     WatchFailed,
     TooLarge,
     TimedOut,
-    Rejected(CommandError),
+    /// The unit with this index gets the error. Any others must be submitted again.
+    Rejected(usize, CommandError),
 }
 
 /// The loss of a leader that had the reads of a request.
@@ -118,41 +117,6 @@ pub struct Stats {
     pub conflicts: u64,
     /// Attempts that failed for another reason.
     pub aborted: u64,
-}
-
-/// Requests that will start as one transaction.
-#[derive(Default)]
-struct Group {
-    requests: Vec<Request>,
-    shards: Vec<ShardId>,
-    key_count: usize,
-    bytes: usize,
-}
-
-impl Group {
-    fn accepts(&self, request: &Request) -> bool {
-        let versions = |it: &Request| (it.options.acl_version, it.colocation_version);
-        let first = &self.requests[0];
-        let is_alone = |it: &Request| it.class == Class::Alone || it.retry.is_alone;
-        !(is_alone(first) || is_alone(request))
-            && (&first.class, versions(first)) == (&request.class, versions(request))
-            && self.key_count < MERGED_KEYS_MAX
-            && self.bytes < MERGED_BYTES_MAX
-    }
-
-    fn conflicts_with(&self, request: &Request) -> bool {
-        self.requests.iter().any(|it| request.locks.conflicts_with(&it.locks))
-    }
-
-    fn add(&mut self, request: Request) {
-        if self.shards != request.shards {
-            let all: BTreeSet<_> = self.shards.iter().chain(&request.shards).copied().collect();
-            self.shards = all.into_iter().collect();
-        }
-        self.key_count += request.keys.len();
-        self.bytes += request.size_bytes();
-        self.requests.push(request);
-    }
 }
 
 /// The transactions of one gateway.
@@ -198,7 +162,7 @@ impl Coordinator {
     /// Ends the client's request early, unless it has passed its commit point.
     pub fn cancel(&mut self, client: ClientId) {
         let is_own = |request: &Request| request.options.client == client;
-        self.dequeue(|request| is_own(request).then_some(Outcome::Returned));
+        self.dequeue(|request, _| is_own(request).then_some(Outcome::Returned));
         self.update_all(|attempt| {
             if let Some(request) = attempt.requests.iter_mut().find(|it| is_own(it)) {
                 request.is_canceled = true;
@@ -223,16 +187,13 @@ impl Coordinator {
         self.update(id, |attempt| attempt.on_reply(shard, reply, now));
     }
 
-    /// Takes the result of an [`Output::Compute`]. An error aborts the transaction, which is retried
-    /// if that is `None`.
+    /// Takes the result of an [`Output::Compute`].
     pub fn on_computed(
         &mut self,
         id: TransactionId,
-        result: Result<CopyResult, Option<CommandError>>,
+        result: Result<CopyResult, CopyError>,
         now: Instant,
     ) {
-        let rejected = |error: CommandError| Failure::Rejected(error.as_str().into());
-        let result = result.map_err(|error| error.map_or(Failure::Canceled, rejected));
         self.update(id, |attempt| attempt.on_computed(result, now));
     }
 
@@ -249,7 +210,7 @@ impl Coordinator {
         self.outputs.retain(|it| !matches!(it, Output::Send(to, ..) if *to == shard));
         self.update_all(|attempt| attempt.on_stream_lost(shard, now));
         let unavailable = || Outcome::Unavailable(shard);
-        self.dequeue(|request| request.shards.contains(&shard).then(unavailable));
+        self.dequeue(|request, _| request.shards.contains(&shard).then(unavailable));
         self.on_key_changed(None);
     }
 
@@ -288,8 +249,10 @@ impl Coordinator {
                 self.schedule(limits, now);
             }
         }
-        let timed_out = || self.waiters.pop_timed_out(now).map(Output::TimedOut);
-        if let Some(output) = self.outputs.pop_front().or_else(timed_out) {
+        if self.outputs.is_empty() {
+            self.waiters.check_deadlines(now, &mut self.outputs);
+        }
+        if let Some(output) = self.outputs.pop_front() {
             return Poll::Ready(output);
         }
         if !self.running.is_empty() {
@@ -321,11 +284,14 @@ impl Coordinator {
     /// that waits for one.
     fn schedule(&mut self, limits: &Limits, now: Instant) {
         let is_overdue = |at| now - at >= limits.request_timeout;
-        self.dequeue(|it| it.submitted_at.is_some_and(is_overdue).then_some(Outcome::TimedOut));
+        self.dequeue(|it, waiters| match it.submitted_at {
+            Some(at) if is_overdue(at) => Some(Outcome::TimedOut),
+            _ => waiters.may_skip_attempt(it).then_some(Outcome::Blocked(None)),
+        });
         // A transaction that waits for a failed shard must not delay the requests for others.
         let is_active = |it: &&Attempt| now - it.started_at < limits.step_timeout;
         let active: Vec<_> = self.running.values().filter(is_active).collect();
-        let mut has_large = self.running.values().any(|it| it.retry.is_large);
+        let large: Vec<_> = self.running.values().filter(|it| it.retry.is_large).collect();
         let (mut groups, mut protected) = (Vec::<Group>::new(), Vec::<usize>::new());
         for mut request in std::mem::take(&mut self.queue) {
             let ahead = active.iter().map(|it| &it.plan.locks);
@@ -336,32 +302,39 @@ impl Coordinator {
                 self.queue.push_back(request);
                 continue;
             }
-            let has_room = active.len() + groups.len() < RUNNING_MAX;
-            match choose_group(&groups, &request) {
+            let waits_for_memory = || {
+                groups.iter().any(|it| it.requests[0].retry.is_large)
+                    || large.iter().any(|it| it.delays_large(&request, limits, now))
+            };
+            let has_room = active.len() + groups.len() < RUNNING_MAX
+                && !(request.retry.is_large && waits_for_memory());
+            match group::choose(&groups, &request) {
                 Some(at) if at < groups.len() => groups[at].add(request),
-                Some(at) if has_room && !(request.retry.is_large && has_large) => {
-                    has_large |= request.retry.is_large;
+                Some(at) if has_room => {
                     groups.push(Group::default());
                     groups[at].add(request);
                 }
-                _ => self.queue.push_back(request),
+                _ => {
+                    groups.iter_mut().for_each(|group| group.add_rival(&request));
+                    self.queue.push_back(request);
+                }
             }
         }
-        for Group { requests, shards, .. } in groups {
+        for group in groups {
             self.last_id += 1;
-            let attempt = Attempt::start(self.last_id, requests, &shards, limits, now);
+            let attempt = Attempt::start(self.last_id, group, limits, now);
             self.running.insert(self.last_id, attempt);
             self.update(self.last_id, |_| {});
         }
     }
 
     /// Finishes the queued requests that get an outcome.
-    fn dequeue(&mut self, outcome_of: impl Fn(&Request) -> Option<Outcome>) {
-        if self.queue.iter().all(|request| outcome_of(request).is_none()) {
+    fn dequeue(&mut self, outcome_of: impl Fn(&Request, &Waiters) -> Option<Outcome>) {
+        if self.queue.iter().all(|request| outcome_of(request, &self.waiters).is_none()) {
             return;
         }
         for request in std::mem::take(&mut self.queue) {
-            match outcome_of(&request) {
+            match outcome_of(&request, &self.waiters) {
                 Some(outcome) => self.finish(request, outcome),
                 None => self.queue.push_back(request),
             }
@@ -393,6 +366,12 @@ impl Coordinator {
             Phase::Failed(failure) => {
                 let Stats { conflicts, aborted, .. } = &mut self.stats;
                 *(if failure == Failure::Conflict { conflicts } else { aborted }) += 1;
+                if let Failure::WatchFailed(clients) = &failure {
+                    self.dequeue(|Request { options, .. }, _| {
+                        (clients.contains(&options.client) && !options.watched.is_empty())
+                            .then_some(Outcome::WatchFailed)
+                    });
+                }
                 let was_merged = requests.len() > 1;
                 for mut request in requests.into_iter().rev() {
                     let lost = attempt.lost_shards.iter().find(|it| request.shards.contains(it));
@@ -414,6 +393,7 @@ impl Coordinator {
                     let Options { client, blocks_since, .. } = request.options;
                     let outcome = match plan.replies(&request) {
                         Some(reply) if blocks_since.is_some() && is_null(&reply) => {
+                            self.waiters.on_checked(client, plan.has_found_other_type);
                             Outcome::Blocked(plan.rewritten.remove(&client))
                         }
                         replies => Outcome::Done { replies, writes: writes.clone(), publisher },
@@ -463,40 +443,40 @@ impl Coordinator {
     }
 }
 
-/// Returns the index of the group that a request joins, which may be a new one, or `None` if it must
-/// wait. Without a conflict it joins only a group with the same shards, so that it does not depend
-/// on any others.
-fn choose_group(groups: &[Group], request: &Request) -> Option<usize> {
-    let similar = groups.iter().position(|it| it.shards == request.shards && it.accepts(request));
-    let conflicts = |at: &usize| groups[*at].conflicts_with(request);
-    let mut others = (0..groups.len()).filter(|at| Some(*at) != similar).filter(conflicts);
-    let Some(at) = others.next() else { return similar.or(Some(groups.len())) };
-    let is_only = || others.chain(similar.filter(conflicts)).next().is_none();
-    (groups[at].accepts(request) && is_only()).then_some(at)
-}
-
 /// Returns the outcome of a request whose attempt has failed, or prepares it for another one.
 fn after_failure(request: &mut Request, failure: &Failure, was_merged: bool) -> Option<Outcome> {
-    let retry = &mut request.retry;
+    let (retry, has_copies) = (&mut request.retry, !request.copied.is_empty());
+    let Options { client, is_divisible, .. } = request.options;
     match failure {
         _ if request.is_canceled => return Some(Outcome::Returned),
-        Failure::Canceled => {}
+        Failure::Declined if is_divisible && has_copies => return Some(Outcome::Returned),
+        Failure::Stopped(stopped, unit, error) if *stopped == client => {
+            return Some(request.rejection(*unit, error));
+        }
+        Failure::Canceled | Failure::Declined | Failure::Stopped(..) => {}
+        Failure::WatchFailed(clients) if clients.contains(&client) => {
+            return Some(Outcome::WatchFailed);
+        }
+        Failure::WatchFailed(_) => retry.follows_failed_watch = true,
         Failure::Conflict => (retry.waits, request.has_waited) = (true, true),
         Failure::Expired => retry.is_exclusive = true,
         &Failure::Interrupted(shard, id) if request.shards.contains(&shard) => {
             return Some(Outcome::Interrupted(Interruption { shard, id, was_merged }));
         }
         Failure::TimedOut(elapsed) => (retry.is_alone, retry.extra_time) = (true, 2 * *elapsed),
+        // The requests can share the copy of a large value.
+        Failure::TooLarge if has_copies && !is_divisible && !retry.is_large => {
+            retry.is_large = true
+        }
         _ if was_merged => retry.is_alone = true,
-        _ if request.options.is_divisible => return Some(Outcome::Returned),
+        _ if is_divisible => return Some(Outcome::Returned),
         Failure::Paused(shard) => return Some(Outcome::Paused(*shard)),
         Failure::TooLarge if !retry.is_large => (retry.is_alone, retry.is_large) = (true, true),
         Failure::TooLarge => return Some(Outcome::TooLarge),
         Failure::Unavailable(shard) | Failure::Interrupted(shard, _) => {
             return Some(Outcome::Unavailable(*shard));
         }
-        Failure::WatchFailed => return Some(Outcome::WatchFailed),
-        Failure::Rejected(error) => return Some(Outcome::Rejected(request.error_reply(error))),
+        Failure::Rejected(error) => return Some(request.rejection(0, error)),
     }
     None
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quoris_engine::CommandError;
 use quoris_engine::commands::{copies, streams};
 use quoris_engine::error::WRONG_TYPE;
 use quoris_engine::spec::{FindKeys, Group};
@@ -16,7 +17,7 @@ use quoris_resp::{Protocol, Writer, encode_command, split_reply};
 use quoris_topology::ShardId;
 
 use super::method::{Inspection, Merge, Method};
-use super::request::{CallView, Key, Request};
+use super::request::{CallView, Key, Options, Request};
 use crate::ClientId;
 use crate::locks::{LockSet, LockedKey, Mode};
 
@@ -25,12 +26,35 @@ const SHORT_REPLY_BYTES: usize = 16;
 
 /// Commands that the caller must run in a [`Scratch`](quoris_engine::transactions::Scratch).
 pub struct CopyJob {
-    pub client: ClientId,
     pub keys: Vec<CopiedKey<Bytes>>,
+    /// In the order in which they run.
+    pub units: Vec<CopyUnit>,
+    /// The latest time of the grants.
+    pub time_ms: u64,
+    /// The newest version of the function libraries on the shards, if all have reported theirs.
+    pub function_version: Option<u64>,
+}
+
+/// The commands of one unit that run on copies.
+pub struct CopyUnit {
+    pub client: ClientId,
+    /// Its index among the units of its request.
+    pub index: usize,
     /// A [`CommandList`].
     pub commands: Vec<u8>,
-    /// The earliest time of the grants, so that no copy has expired.
-    pub time_ms: u64,
+    /// Its client can also send it separately, to a shard that has more than the declared keys.
+    pub may_decline: bool,
+}
+
+/// Why a [`CopyJob`] has no result.
+#[derive(Debug)]
+pub enum CopyError {
+    /// The gateway cannot run it now, or lacks something for a unit that it may decline.
+    Declined,
+    /// The script of a unit was killed, or has exceeded its time limit.
+    Stopped { client: ClientId, unit: usize, error: CommandError },
+    /// The units together have exceeded a limit.
+    Rejected(CommandError),
 }
 
 /// The result of a [`CopyJob`].
@@ -99,6 +123,7 @@ pub(super) enum Unmet {
 }
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Plan {
     /// In the order of their IDs.
     pub(super) shards: Vec<ShardPlan>,
@@ -106,6 +131,8 @@ pub(super) struct Plan {
     pub(super) home: Option<usize>,
     pub(super) publishes: bool,
     pub(super) allows_oom: bool,
+    /// A blocked client has ignored a value of another type.
+    pub(super) has_found_other_type: bool,
     /// Blocking stream reads with the IDs that they have resolved.
     pub(super) rewritten: BTreeMap<ClientId, Vec<u8>>,
     gateway: Exchange,
@@ -131,11 +158,11 @@ impl Plan {
         };
         let mut plan =
             Plan { shards: shards.iter().map(new_shard).collect(), locks, ..Plan::default() };
-        // A request with copies or conditions is alone.
-        for ((db, name), key) in copied_keys(&requests[0]) {
+        for ((db, name), key) in copied_keys(requests) {
             plan.copies.push((plan.shard_of(key), db));
             plan.ask(key, &[copies::LOAD.spec.name.as_bytes(), name]);
         }
+        // A request with conditions is alone.
         for it in &requests[0].conditions {
             plan.ask(&it.key, &[if it.value.is_some() { b"GET" } else { b"EXISTS" }, &it.name]);
             plan.lock(&it.key, &it.name, is_exclusive);
@@ -156,17 +183,19 @@ impl Plan {
     }
 
     /// Computes the parts from the replies to the reads, except what the returned job adds.
+    /// `grant_times_ms` are those of the grants.
     pub(super) fn compute(
         &mut self,
         requests: &[Request],
-        time_ms: u64,
+        grant_times_ms: &[u64],
     ) -> Result<Option<CopyJob>, Unmet> {
         let copy = |((db, name), key): ((u16, &[u8]), &Key)| {
             let reply = self.inspected(key);
             let (name, copy) = (Bytes::copy_from_slice(name), reply.slice_ref(bulk(&reply)));
-            CopiedKey { db, name, copy, may_change: key.may_change }
+            let time_ms = grant_times_ms[self.shard_of(key)];
+            CopiedKey { db, name, copy, may_change: key.may_change, time_ms }
         };
-        let keys = copied_keys(&requests[0]).into_iter().map(copy).collect();
+        let keys = copied_keys(requests).into_iter().map(copy).collect();
         let mut all_hold = true;
         for condition in &requests[0].conditions {
             let reply = self.inspected(&condition.key);
@@ -180,18 +209,32 @@ impl Plan {
         if !all_hold {
             return Err(Unmet::False);
         }
+        let mut units = Vec::new();
         for request in requests {
-            for view in request.calls() {
-                self.resolve_stream_ids(view);
-                let answer = match view.call.method {
-                    Method::Inspect(inspection) => Some(self.inspect(inspection, view)),
-                    _ => self.distribute(request, view, /* is_locked */ true),
-                };
-                self.answers.extend(answer);
+            let (mut calls, Options { client, is_divisible, .. }) =
+                (request.calls(), &request.options);
+            for (index, unit) in request.units.iter().enumerate() {
+                for view in calls.by_ref().take(unit.unwrap_or(1)) {
+                    self.resolve_stream_ids(view);
+                    let answer = match view.call.method {
+                        Method::Inspect(inspection) => Some(self.inspect(inspection, view)),
+                        _ => self.distribute(request, view, /* is_locked */ true),
+                    };
+                    self.answers.extend(answer);
+                }
+                let commands = std::mem::take(&mut self.gateway.commands).into_bytes();
+                if !commands.is_empty() {
+                    units.push(CopyUnit {
+                        client: *client,
+                        index,
+                        commands,
+                        may_decline: *is_divisible,
+                    });
+                }
             }
         }
-        let commands = std::mem::take(&mut self.gateway.commands).into_bytes();
-        let job = CopyJob { client: requests[0].options.client, keys, commands, time_ms };
+        let time_ms = grant_times_ms.iter().copied().max().unwrap_or(0);
+        let job = CopyJob { keys, units, time_ms, function_version: None };
         Ok(self.has_gateway_commands.then_some(job))
     }
 
@@ -365,6 +408,9 @@ impl Plan {
                         key,
                         &[b"XPENDING", name, names.unwrap_or_default().0, b"-", b"+", b"0"],
                     );
+                    // The leader answers it only if it finds nothing.
+                    let reads = self.commands(Place::Reads(self.shard_of(key)));
+                    encode_for_keys(view, &[key.index], reads.next(key.db, Protocol::Resp2));
                 }
             }
         }
@@ -374,11 +420,13 @@ impl Plan {
     /// runs for that key alone, so the ordinary handler checks the arguments and writes the reply.
     fn inspect(&mut self, inspection: Inspection, view: CallView<'_>) -> Answer {
         let CallView { args, keys, options, .. } = view;
-        let replies_per_key = 1 + usize::from(inspection == Inspection::MoveMember);
+        let replies_per_key =
+            1 + usize::from(matches!(inspection, Inspection::MoveMember | Inspection::ReadGroup));
         let asked = keys.iter().flat_map(|key| std::iter::repeat_n(key, replies_per_key));
         let found: Vec<_> = asked.map(|key| self.inspected(key)).collect();
         let places: Vec<_> = keys.iter().map(|key| Place::Part(self.shard_of(key))).collect();
-        let (only_key, merge) = match inspection {
+        self.has_found_other_type |= options.has_blocked && found.iter().any(|it| is_error(it));
+        let only_key = match inspection {
             Inspection::Pop { .. } => {
                 let name = |at: usize| (keys[at].db, args.get(keys[at].index).to_vec());
                 let taken = |at| self.taken.get(&name(at)).copied().unwrap_or(0);
@@ -388,11 +436,13 @@ impl Plan {
                     return NOTHING;
                 }
                 let first = ready.into_iter().chain(found.iter().position(|it| is_error(it))).min();
-
+                if first.is_none() {
+                    return fixed(view, |mut it| it.null_array());
+                }
                 if let Some(at) = ready.filter(|_| ready == first) {
                     *self.taken.entry(name(at)).or_default() += 1;
                 }
-                (Some(first.unwrap_or(0)), Merge::First)
+                first
             }
             Inspection::MoveElement { from_left, to_left } => {
                 let pop: &[u8] = if from_left { b"LPOP" } else { b"RPOP" };
@@ -422,17 +472,25 @@ impl Plan {
                 };
             }
             Inspection::SetIf { exists } => {
-                (found.iter().position(|it| (integer(it) == Some(1)) != exists), Merge::First)
+                found.iter().position(|it| (integer(it) == Some(1)) != exists)
             }
             Inspection::ReadGroup => {
                 let is_valid = |id| id == b">" as &[u8] || streams::parse_entry_id(id).is_some();
                 let has_valid_id = |at: usize| is_valid(args.get(keys[at].index + keys.len()));
                 let failing =
-                    (0..keys.len()).find(|at| is_error(&found[*at]) || !has_valid_id(*at));
-                (failing, Merge::Streams)
+                    (0..keys.len()).find(|at| is_error(&found[2 * at]) || !has_valid_id(*at));
+                if failing.is_none() {
+                    let ready = (0..keys.len()).filter(|at| !is_null(&found[2 * at + 1]));
+                    let read = |at: usize| {
+                        encode_for_keys(view, &[keys[at].index], self.buffer(places[at], view));
+                        places[at]
+                    };
+                    return Answer::Merged(Merge::Streams, ready.map(read).collect());
+                }
+                failing
             }
         };
-        let Some(at) = only_key else { return self.split(view, merge, &places, |_| true) };
+        let Some(at) = only_key else { return self.split(view, Merge::First, &places, |_| true) };
         encode_for_keys(view, &[keys[at].index], self.buffer(places[at], view));
         Answer::From(places[at])
     }
@@ -523,12 +581,14 @@ impl Plan {
 }
 
 /// The distinct copied keys by database and name, each with a use that may change it if it has one.
-fn copied_keys(request: &Request) -> BTreeMap<(u16, &[u8]), &Key> {
+fn copied_keys(requests: &[Request]) -> BTreeMap<(u16, &[u8]), &Key> {
     let mut copied = BTreeMap::new();
-    for view in request.calls().take_while(|_| !request.copied.is_empty()) {
-        for key in view.keys.iter().filter(|key| request.copied.contains(&key.id)) {
-            let entry = copied.entry((key.db, view.args.get(key.index))).or_insert(key);
-            *entry = if key.may_change { key } else { entry };
+    for request in requests.iter().filter(|it| !it.copied.is_empty()) {
+        for view in request.calls() {
+            for key in view.keys.iter().filter(|key| request.copied.contains(&key.id)) {
+                let entry = copied.entry((key.db, view.args.get(key.index))).or_insert(key);
+                *entry = if key.may_change { key } else { entry };
+            }
         }
     }
     copied

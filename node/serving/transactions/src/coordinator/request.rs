@@ -9,14 +9,17 @@ use bytes::Bytes;
 use quoris_engine::commands::{self, blocking, streams};
 use quoris_engine::growth::MemoryGrowth;
 use quoris_engine::spec::{Group, KeyAccess, Traits};
+use quoris_engine::transactions::CopiedKey;
 use quoris_engine::{Args, Command, CommandError, CommandTable};
 use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, parse_i64};
 use quoris_topology::{ShardId, Topology};
+use quoris_types::version::SHARDING;
 use tokio::time::Instant;
 
+use super::Outcome;
 use super::method::{self, Inspection, Method};
 use crate::ClientId;
-use crate::locks::{LockId, LockSet, Mode, Target, lock_id};
+use crate::locks::{LockId, LockSet, Mode, NameHash, Target, lock_id};
 
 static COMMANDS: LazyLock<CommandTable> =
     LazyLock::new(|| CommandTable::from_commands(commands::all()));
@@ -28,10 +31,13 @@ pub struct Options {
     pub client: ClientId,
     pub protocol: Protocol,
     pub database_count: u16,
+    pub cluster_version: u32,
     /// The version of the ACL users with which the commands were checked.
     pub acl_version: u64,
     /// The shards on which the client's proxies watch keys.
     pub watched: Vec<ShardId>,
+    /// Those keys, unless they are too many.
+    pub watched_names: Option<Vec<NameHash>>,
     /// Its proxies track the keys for client-side caching.
     pub is_tracked: bool,
     /// It wants no invalidations for its own writes.
@@ -39,6 +45,8 @@ pub struct Options {
     pub no_touch: bool,
     /// The client can send the units in smaller requests, or one shard at a time.
     pub is_divisible: bool,
+    /// Although it is divisible, it takes units that need copies.
+    pub allows_copies: bool,
     /// For a blocking command, when its timeout has started.
     pub blocks_since: Option<Instant>,
     /// The blocking command has found nothing before.
@@ -53,8 +61,10 @@ pub(super) struct Retry {
     pub(super) waits: bool,
     pub(super) is_exclusive: bool,
     pub(super) is_alone: bool,
-    /// It needs more memory than a merged transaction may use.
+    /// It needs more memory than the concurrent transactions of a gateway may each use.
     pub(super) is_large: bool,
+    /// Another client's watch has aborted its attempt. Later clients do not join its next ones.
+    pub(super) follows_failed_watch: bool,
     /// Extends the timeouts of its steps and grants.
     pub(super) extra_time: Duration,
 }
@@ -102,7 +112,9 @@ pub(super) struct Condition {
 pub(super) enum Class {
     Read,
     Write,
-    /// Pops of one element.
+    /// It has copies or watches, so the keys of the earlier requests decide whether it can join them.
+    Dependent,
+    /// Pops of one element, and reads of consumer groups.
     Pop,
     /// This very command, in this database.
     Move(u16, Bytes),
@@ -135,6 +147,8 @@ pub struct Request {
     pub(super) units: Vec<Option<usize>>,
     pub(super) conditions: Vec<Condition>,
     pub(super) colocation_version: u64,
+    /// A unit has keys on several shards.
+    spans_shards: bool,
     /// The spans of the command that is being added.
     parsed: Vec<Span>,
     // The rest is set when it is submitted.
@@ -200,6 +214,8 @@ impl Request {
         self.colocation_version = topology.colocation().version;
         if result.is_ok() {
             self.units.push(unit);
+            self.spans_shards |=
+                self.keys[key_count..].windows(2).any(|it| it[0].shard != it[1].shard);
         } else {
             self.calls.truncate(call_count);
             self.keys.truncate(key_count);
@@ -255,7 +271,15 @@ impl Request {
         let (spans, keys) =
             (self.spans.len()..self.spans.len() + args.len(), first_key..self.keys.len());
         let call = Call { command, db, method, bytes, spans, keys };
-        if self.options.is_divisible && !call.is_mergeable() {
+        // The scripts of colocated keys run on their shard, where they need not declare them.
+        let is_copyable = || {
+            let is_spread = |key: &Key| {
+                topology.colocation().colocated_slot(key.db, args.get(key.index)).is_none()
+            };
+            let keys = &self.keys[first_key..];
+            method == Method::Copy && self.options.allows_copies && keys.iter().any(is_spread)
+        };
+        if self.options.is_divisible && !call.is_mergeable() && !is_copyable() {
             return Err(Refusal::Unsupported);
         }
         self.calls.push(call);
@@ -326,10 +350,23 @@ impl Request {
         self.calls().flat_map(|it| it.keys.iter().map(move |key| (key.db, it.args.get(key.index))))
     }
 
-    /// Returns the reply for an error that has prevented the whole request.
-    pub fn error_reply(&self, error: &str) -> CommandError {
-        let prefix = self.units[0].map_or("", |_| "EXECABORT Transaction discarded because of: ");
-        CommandError::text([prefix, error].concat())
+    /// Returns the outcome for an error that has prevented a whole unit.
+    pub(super) fn rejection(&self, unit: usize, error: &str) -> Outcome {
+        let prefix =
+            self.units[unit].map_or("", |_| "EXECABORT Transaction discarded because of: ");
+        Outcome::Rejected(unit, CommandError::text([prefix, error].concat()))
+    }
+
+    /// Whether it is correct to execute only the units of some shards, if its outcome is unknown.
+    pub(super) fn is_separable(&self) -> bool {
+        self.options.is_divisible && !self.spans_shards && self.options.cluster_version >= SHARDING
+    }
+
+    /// Sets [`Request::copied_bytes`] from the keys of a job, which are in ascending order.
+    pub(super) fn count_copies(&mut self, keys: &[CopiedKey<Bytes>]) {
+        let find = |name| keys.binary_search_by(|it| (it.db, &it.name[..]).cmp(&name)).ok();
+        let own: BTreeSet<_> = self.key_names().filter_map(find).collect();
+        self.copied_bytes = own.into_iter().map(|at| keys[at].copy.len()).sum();
     }
 
     pub(super) fn calls(&self) -> impl Iterator<Item = CallView<'_>> {
@@ -386,20 +423,33 @@ impl Request {
         self.locks = self.key_locks().collect();
         let reads = |it: &Call| !it.command.is_write() || it.command.spec.group == Group::Scripting;
         self.options.is_tracked = self.options.is_tracked && self.calls.iter().any(reads);
-        let is_mergeable = self.calls.iter().all(Call::is_mergeable);
-        if !is_mergeable {
+        let is_plain = self.calls.iter().all(Call::is_mergeable);
+        if !is_plain {
             self.choose_copies();
         }
-        let Options { is_tracked, noloop, no_touch, ref watched, .. } = self.options;
-        let is_alone =
-            is_tracked || noloop || no_touch || !(watched.is_empty() && self.conditions.is_empty());
+        let Options { is_tracked, noloop, no_touch, blocks_since, cluster_version, .. } =
+            self.options;
+        let watches = !self.options.watched.is_empty();
+        let shares_watches = self.options.watched_names.is_some() && cluster_version >= SHARDING;
+        let is_alone = is_tracked
+            || noloop
+            || no_touch
+            || !self.conditions.is_empty()
+            || watches && !shares_watches;
+        let may_depend = |it: &Call| it.method == Method::Copy || it.is_mergeable();
         self.class = match &self.calls[..] {
             _ if is_alone => Class::Alone,
-            _ if is_mergeable && self.writes() => Class::Write,
-            _ if is_mergeable => Class::Read,
-            [Call { method: Method::Inspect(Inspection::Pop { has_count: false }), .. }] => {
-                Class::Pop
-            }
+            _ if is_plain && !watches && self.writes() => Class::Write,
+            _ if is_plain && !watches => Class::Read,
+            calls if calls.iter().all(may_depend) && blocks_since.is_none() => Class::Dependent,
+            _ if watches => Class::Alone,
+            [
+                Call {
+                    method:
+                        Method::Inspect(Inspection::Pop { has_count: false } | Inspection::ReadGroup),
+                    ..
+                },
+            ] => Class::Pop,
             [Call { method: Method::Inspect(Inspection::MoveElement { .. }), db, bytes, .. }] => {
                 Class::Move(*db, self.bytes.slice(bytes.clone()))
             }

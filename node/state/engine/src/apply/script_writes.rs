@@ -234,7 +234,7 @@ impl Backend for WriteBackend<'_, '_> {
     #[cold]
     fn roll_back_request(&mut self) {
         let control = self.cx.scripting().control.clone();
-        let is_in_transaction = self.cx.entry.is_nested() || self.cx.scripting().is_for_copies;
+        let is_in_transaction = self.cx.entry.is_nested() || self.cx.scripting().copies.is_some();
         if (self.cx.entry.request.has_written || is_in_transaction)
             && !self.cx.entry.request.has_failed
             && let Some(control) = control

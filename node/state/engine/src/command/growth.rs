@@ -300,18 +300,25 @@ impl WriteCx<'_> {
 
 /// The approximate size of a value in bytes, equal on all replicas. Visits every element.
 pub(crate) fn logical_bytes(value: ValueRef<'_>) -> usize {
+    logical_bytes_within(value, usize::MAX).unwrap_or(usize::MAX)
+}
+
+/// Like [`logical_bytes`], but stops counting and returns `None` above `limit`.
+pub(crate) fn logical_bytes_within(value: ValueRef<'_>, limit: usize) -> Option<usize> {
+    let add = |total: usize, bytes: usize| Some(total + bytes).filter(|it| *it <= limit);
     match value {
-        ValueRef::String(string) => string.len(),
-        ValueRef::List(list) => list.iter().map(|element| element.len() + LIST_OVERHEAD).sum(),
-        ValueRef::Set(set) => set.iter().map(|it| it.len() + SET_OVERHEAD).sum(),
+        ValueRef::String(string) => add(0, string.len()),
+        ValueRef::List(list) => list.iter().map(|it| it.len() + LIST_OVERHEAD).try_fold(0, add),
+        ValueRef::Set(set) => set.iter().map(|it| it.len() + SET_OVERHEAD).try_fold(0, add),
         ValueRef::Hash(hash) => {
             let fields = hash.at(0).iter();
-            fields.map(|(field, value)| field.len() + value.len() + SET_OVERHEAD).sum()
+            fields.map(|(field, value)| field.len() + value.len() + SET_OVERHEAD).try_fold(0, add)
         }
         ValueRef::SortedSet(set) => {
-            set.iter_ranks(0, set.len()).map(|it| it.member().len() + SORTED_SET_OVERHEAD).sum()
+            let members = set.iter_ranks(0, set.len());
+            members.map(|it| it.member().len() + SORTED_SET_OVERHEAD).try_fold(0, add)
         }
-        ValueRef::Boxed(boxed) => boxed.0.logical_bytes(),
+        ValueRef::Boxed(boxed) => add(0, boxed.0.logical_bytes()),
     }
 }
 

@@ -14,7 +14,7 @@ use quoris_types::version::TRANSACTIONS;
 
 use crate::command::context::{Expiry, ReadCx, WriteCx};
 use crate::command::effects::{Effect, EventClass};
-use crate::command::growth::logical_bytes;
+use crate::command::growth::logical_bytes_within;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{REPLY_TOO_LARGE, Result, SYNTAX};
@@ -59,7 +59,7 @@ pub(crate) fn encode(entry: Option<&Entry>) -> Vec<u8> {
 
 fn load(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let entry = cx.entry(&cx.key(&args, 1));
-    if entry.is_some_and(|entry| logical_bytes(entry.value()) > reply.remaining()) {
+    if entry.is_some_and(|it| logical_bytes_within(it.value(), reply.remaining()).is_none()) {
         return Err(REPLY_TOO_LARGE);
     }
     reply.bulk(&encode(entry));

@@ -8,6 +8,7 @@ use super::blocking;
 use crate::command::Args;
 use crate::command::context::WriteCx;
 use crate::command::options;
+use crate::command::spec::{AcrossShards, Inspection};
 use crate::error::{CommandError, MUST_BE_POSITIVE, Result, SYNTAX};
 use crate::keyspace::{Collection, Key};
 
@@ -21,6 +22,10 @@ const INVALID_COUNT: CommandError = CommandError::fixed("ERR count should be gre
 pub fn parse_count(args: &Args<'_>) -> Result<Option<usize>> {
     args.try_get(2).map(|text| options::bounded(text, 0.., MUST_BE_POSITIVE)).transpose()
 }
+
+/// How `LMPOP` and its variants run across shards. Their arguments must be valid, because no shard
+/// runs a pop that finds nothing.
+pub const MULTI_POP: AcrossShards = AcrossShards::Inspect(Inspection::Pop { has_count: true });
 
 /// The parsed arguments of `LMPOP`, `ZMPOP` and their blocking variants.
 pub struct MultiPopArgs<End> {

@@ -113,6 +113,8 @@ struct Pipeline {
     watched: Vec<ShardId>,
     /// How often the limit on the units of a transaction across shards is halved.
     divisions: u32,
+    /// Such a transaction was returned, so the next ones take no units that need copies.
+    excludes_copies: bool,
     /// The shard whose stream has ended while its leader had the reads of such a transaction.
     interrupted: Option<Interruption>,
     /// It has waited for too long. Its remaining units run only if they need not wait.

@@ -1,9 +1,9 @@
 //! Matches responses with a client's units, and settles the requests of streams that have ended.
 
 use bytes::Bytes;
-use quoris_engine::CommandError;
 use quoris_engine::sessions::{RequestId, SMALL_REPLY_BYTES};
 use quoris_engine::transactions::request_id;
+use quoris_engine::{Args, CommandError};
 use quoris_proto::forwarding::leader_message::Body;
 use quoris_proto::forwarding::{self as wire, gateway_message};
 use quoris_resp::{Writer, split_reply};
@@ -71,10 +71,9 @@ impl Client {
             && response.replies.starts_with(b"+")
         {
             let command = &self.pipeline.commands[self.units[0].range.clone()];
-            let key_count =
-                if self.has_executed_part() { 0 } else { parse_spans(command).len() - 1 };
-            let watch = self.watch.get_or_insert_default();
-            watch.key_count += key_count;
+            let (spans, is_first_part) = (parse_spans(command), !self.has_executed_part());
+            let (watch, args) = (self.watch.get_or_insert_default(), Args::new(command, &spans));
+            args.from(1).take_while(|_| is_first_part).for_each(|key| watch.add_key(key));
             if !self.pipeline.watched.contains(&shard) {
                 self.pipeline.watched.push(shard);
                 watch.epochs.push((shard, stream.epoch));

@@ -7,7 +7,7 @@ use quoris_transactions::coordinator::{Options, Outcome, Refusal, Request};
 
 use super::{Client, Environment, PIPELINE_UNITS_MAX, Phase, Pipeline, Route, Target};
 use crate::gateway::Forwarder;
-use crate::gateway::unit::{Effect, Failure, Unit, UnitKind};
+use crate::gateway::unit::{Effect, Failure, Unit, UnitKind, Watch};
 
 /// After this many timeouts in a row, a pipeline starts no further transaction across shards. A slow
 /// shard could otherwise delay each of its units for as long.
@@ -26,6 +26,7 @@ impl Client {
         }
         let options = Options {
             watched: unit.kind.watch().iter().flat_map(|it| it.shards()).collect(),
+            watched_names: unit.kind.watch().and_then(Watch::names),
             blocks_since: pipeline.started_at.filter(|_| self.blocking_command().is_some()),
             has_blocked: pipeline.is_blocked,
             ..self.options(env)
@@ -61,7 +62,8 @@ impl Client {
         if !has_unsent || has_caching_override || has_timed_out {
             return false;
         }
-        let options = Options { is_divisible: true, ..self.options(env) };
+        let allows_copies = !self.pipeline.excludes_copies;
+        let options = Options { is_divisible: true, allows_copies, ..self.options(env) };
         let units_max = self.units.len().min(PIPELINE_UNITS_MAX >> self.pipeline.divisions);
         let (mut request, topology) =
             (Request::new(options, self.pipeline.commands.clone(), units_max), env.topology());
@@ -171,9 +173,15 @@ impl Client {
                 self.pipeline.interrupted = Some(interruption);
                 self.wait_for(interruption.shard);
             }
-            Outcome::Returned => self.divide(),
+            Outcome::Returned => {
+                self.pipeline.excludes_copies = true;
+                self.divide();
+            }
             Outcome::WatchFailed => self.answer_first(Effect::NullArray),
-            Outcome::Rejected(error) => self.answer_first(Effect::Error(error)),
+            Outcome::Rejected(index, error) => {
+                let unit = self.sent_units().nth(index).expect("the request has the sent units");
+                unit.kind = UnitKind::Answered(Effect::Error(error));
+            }
             Outcome::TooLarge => {
                 let unit = &self.units[0];
                 let error =

@@ -12,7 +12,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use quoris_engine::CommandError;
 use quoris_engine::transactions::Record;
 use quoris_env::next_tick;
 use quoris_proto::forwarding::step::Kind;
@@ -20,12 +19,12 @@ use quoris_shard_api::{
     ClientId, Frontend, LockSubject, ShardEvent, Transactions, Unresolved, Writes as _,
 };
 use quoris_topology::health::StuckLock;
-use quoris_transactions::coordinator::{CopyJob, CopyResult};
+use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult};
 use quoris_transactions::locks::{Access, LockedKey, Owner};
 use quoris_transactions::participant::{
     Lock, Origin, Output, Participant, Resolution, Step, StepReply, TICK_INTERVAL,
 };
-use quoris_transactions::{TIME_DIFFERENCE_MS_MAX, TransactionId, decode_shards};
+use quoris_transactions::{TIME_DIFFERENCE_MS_MAX, TransactionId, decode_shards, is_separable};
 use quoris_types::Term;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -73,10 +72,13 @@ impl<F: Frontend> Transactions<F::Client> for Service<F> {
         // The entry that has opened the stream follows those of all earlier terms.
         self.enter_term(self.group.leader_term());
         if let Some(Kind::Lock(lock)) = &mut step.kind
-            && lock.watcher != 0
+            && !lock.watchers.is_empty()
+            && refusal.is_none()
         {
-            let mut keys = lock.keys.to_vec();
-            self.watches.borrow().keys_of(lock.watcher).for_each(|key| key.encode(&mut keys));
+            let (mut keys, watches) = (lock.keys.to_vec(), self.watches.borrow());
+            for client in &lock.watchers {
+                watches.keys_of(*client).for_each(|key| key.encode(&mut keys));
+            }
             lock.keys = keys.into();
         }
         if let Some(Kind::Prepare(_) | Kind::Decide(_)) = step.kind {
@@ -100,6 +102,7 @@ impl<F: Frontend> Transactions<F::Client> for Service<F> {
         all.map(|(&id, peers, is_home)| Unresolved {
             id,
             is_home,
+            is_separable: is_separable(peers),
             peers: decode_shards(peers).collect(),
         })
         .collect()
@@ -112,6 +115,10 @@ impl<F: Frontend> Transactions<F::Client> for Service<F> {
     fn report(&self, ids: Vec<TransactionId>) -> LocalBoxFuture<'_, Option<Resolution>> {
         Box::pin(async move {
             let term = self.transactions.term.get().filter(|_| self.shard.can_serve())?;
+            // No entry is applied during a script. Silence could make a writer abort.
+            if self.scripts.is_running() {
+                return Some(Resolution::default());
+            }
             let is_confirmed = self.shard.commit_current_time().await;
             (is_confirmed && self.group.leader_term() == Some(term)).then_some(())?;
             let (engine, participant) =
@@ -131,10 +138,10 @@ impl<F: Frontend> Transactions<F::Client> for Service<F> {
 
     fn run_on_copies(
         self: Rc<Self>,
-        client: Rc<F::Client>,
+        clients: Vec<Rc<F::Client>>,
         job: CopyJob,
-    ) -> LocalBoxFuture<'static, Result<CopyResult, Option<CommandError>>> {
-        Box::pin(self.run_copy_job(client, job))
+    ) -> LocalBoxFuture<'static, Result<CopyResult, CopyError>> {
+        Box::pin(self.run_copy_job(clients, job))
     }
 }
 
@@ -188,11 +195,9 @@ impl<F: Frontend> Service<F> {
                 Output::Reply(origin, id, reply) => {
                     let causal_time_ms = self.engine.metadata().causal_time_ms();
                     let log_index = self.shard.applied().map_or(0, |it| it.index.0);
-                    frontend.on_step_reply(
-                        origin,
-                        id,
-                        StepReply { causal_time_ms, log_index, ..reply },
-                    );
+                    let function_version = Some(self.engine.metadata().function_version());
+                    let reply = StepReply { causal_time_ms, log_index, function_version, ..reply };
+                    frontend.on_step_reply(origin, id, reply);
                 }
                 Output::KeyChanged(origin, key) => frontend.on_key_changed(origin, key),
                 Output::Resume(Owner::Client(client)) if !frontend.on_locks_available(client) => {

@@ -14,7 +14,8 @@ use quoris_shard_api::{Admission, CommandInfo, Frontend, KeyCheck, Leadership as
 use quoris_transactions::TransactionId;
 use quoris_transactions::locks::{LockSet, LockedKey, Mode, Target};
 use quoris_transactions::participant::{
-    Checked, Lock, Origin, PartRequest, Reading, Replica, Status, StepReply, rejection, reply,
+    Checked, Lock, Origin, PartRequest, Reading, Replica, Status, StepReply, check_watchers,
+    rejection, reply,
 };
 use tokio::time::Instant;
 
@@ -55,10 +56,8 @@ impl<F: Frontend> Replica for Service<F> {
                 _ => {}
             }
         }
-        let watches = || self.check_watches(lock.watcher, /* writes */ false, time_ms);
-        if lock.watcher != 0 && watches() == KeyCheck::Failed {
-            return Err(reply(Status::WatchFailed));
-        }
+        let watches = |client| self.check_watches(client, /* writes */ false, time_ms);
+        check_watchers(lock, |client| watches(client) == KeyCheck::Failed)?;
         let (outer_request, RequestId { client, number }) =
             (self.fatal_requests().running(), request_id(id));
         self.fatal_requests().set_running(Some(ForwardedId {
@@ -289,13 +288,19 @@ impl<F: Frontend> Service<F> {
         CommandList::for_each(&lock.reads, |PartCommand { db, protocol, args }| {
             let Some(output) = &mut replies else { return };
             let mut reply = Writer::new(output, protocol).with_limit(limit);
-            let Some(command) = engine.resolve(&args).filter(|it| matches!(it.run, Run::Read(_)))
-            else {
-                return reply.error(SYNTAX.as_str());
-            };
+            let Some(command) = engine.resolve(&args) else { return reply.error(SYNTAX.as_str()) };
             seed = seed.wrapping_add(1);
             let updates_access = !lock.no_touch || command.spec.traits.has(Traits::ALWAYS_TOUCHES);
             let params = ReadParams { db, now_ms, expiry_cutoff_ms: 0, seed, updates_access };
+            if !matches!(command.run, Run::Read(_)) {
+                if engine.poll(params, command, args, &mut reply).is_none() {
+                    reply.error(SYNTAX.as_str());
+                }
+                if reply.is_truncated() {
+                    replies = None;
+                }
+                return;
+            }
             let start = reply.mark();
             let mut result = engine.read(params, command, args, &mut reply);
             // The limit also bounds the working memory, which may be much larger than the reply.

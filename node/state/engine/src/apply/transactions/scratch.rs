@@ -13,7 +13,7 @@ use super::CommandList;
 use crate::apply::engine::{Engine, ReadParams, Seeds, Stamp};
 use crate::apply::speculation::SpeculativeEntry;
 use crate::command::effects::{Effect, Interests};
-use crate::command::scripting::{Caller, ReadOnlyReason, ScriptCache, Sha};
+use crate::command::scripting::{Caller, Copies, ReadOnlyReason, ScriptCache, Sha};
 use crate::command::spec::{Flags, ScriptRole};
 use crate::command::{Args, Command, Run};
 use crate::commands::copies::{self, STORE};
@@ -29,6 +29,8 @@ pub struct CopiedKey<B> {
     pub name: B,
     pub copy: B,
     pub may_change: bool,
+    /// The time of its shard when it was locked.
+    pub time_ms: u64,
 }
 
 /// A command that reproduces an effect of the commands that have run.
@@ -55,7 +57,8 @@ impl Scratch {
         Scratch { engine, entry: None, key_bytes: Vec::new() }
     }
 
-    /// Loads the keys. The commands get the time of `stamp`, and may allocate `budget_bytes`.
+    /// Loads the keys. Commands without keys get the time of `stamp`. All commands together may
+    /// allocate `budget_bytes`.
     pub fn begin(
         &mut self,
         settings: &Settings,
@@ -67,6 +70,10 @@ impl Scratch {
         // The shards decide whether the results fit.
         engine.settings = Settings { out_of_memory: false, multi_shard: true, ..settings.clone() };
         engine.keyspace.ensure_database(settings.databases - 1);
+        let times = keys.iter().map(|key| (key.db, key.name.as_ref().to_vec(), key.time_ms));
+        engine.scripting.copies = Some(Copies::new(times.collect(), stamp.now_ms));
+        let now_ms = keys.iter().map(|key| key.time_ms).fold(stamp.now_ms, u64::min);
+        let stamp = Stamp { now_ms, ..stamp };
         engine.last_stamp = stamp;
         let mut entry = engine.begin_entry(stamp, Interests::default());
         for key in keys.iter().filter(|key| !key.copy.as_ref().is_empty()) {
@@ -97,6 +104,10 @@ impl Scratch {
         reply: &mut Writer<'_>,
     ) -> Result {
         let entry = self.entry.as_mut().expect("the keys have been loaded");
+        let engine = self.engine.get_mut();
+        let copies = engine.scripting.copies.as_mut().expect("the keys have been loaded");
+        copies.script_time_ms = copies.latest_time_of(db, command, &args);
+        engine.last_stamp.now_ms = copies.time_of(db, command, &args);
         if command.is_write() {
             // A move can bring a value to another shard.
             let (spec, is_script) = (&command.spec, matches!(command.run, Run::Script(_)));
@@ -108,6 +119,22 @@ impl Scratch {
         engine.begin_script_reads(false, ReadOnlyReason::Declared, caller);
         let params = ReadParams { db, now_ms: 0, expiry_cutoff_ms: 0, seed, updates_access: false };
         engine.read(params, command, args, reply)
+    }
+
+    /// Sets whether the following scripts could also run on the leader of their shard.
+    pub fn set_may_decline(&mut self, may_decline: bool) {
+        self.engine
+            .get_mut()
+            .scripting
+            .copies
+            .iter_mut()
+            .for_each(|it| it.may_decline = may_decline);
+    }
+
+    /// Whether such a script has called a command that needs more than the copies. The results must
+    /// then be discarded.
+    pub fn has_declined(&self) -> bool {
+        self.engine.borrow().scripting.copies.as_ref().is_some_and(|it| it.has_declined.get())
     }
 
     /// Whether a full shard may store the changes of the commands that have run.
@@ -126,7 +153,6 @@ impl Scratch {
         run: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let (own, lent) = (&mut self.engine.get_mut().scripting, &lender.scripting);
-        own.is_for_copies = true;
         (own.hooks, own.control) = (lent.hooks.clone(), lent.control.clone());
         own.set_catalog(lent.catalog());
         if command.spec.script_role == Some(ScriptRole::RunsFunction) {
@@ -203,11 +229,10 @@ impl Scratch {
 }
 
 impl Engine {
-    /// Whether a replica that lags could lack the script of a scripting command. Unlike a cached
-    /// script, a function can have been replaced.
-    pub fn may_lack_script(&self, command: &Command, args: &Args<'_>) -> bool {
-        command.spec.script_role == Some(ScriptRole::RunsFunction)
-            || Sha::parse(&args[1]).is_some_and(|sha| self.scripting.find_for_read(&sha).is_none())
+    /// Whether a scripting command names a script by a digest that this replica does not know.
+    pub fn lacks_script(&self, command: &Command, args: &Args<'_>) -> bool {
+        command.spec.script_role == Some(ScriptRole::RunsDigest)
+            && Sha::parse(&args[1]).is_some_and(|sha| self.scripting.find_for_read(&sha).is_none())
     }
 }
 

@@ -10,7 +10,7 @@ use quoris_resp::{Protocol, Writer};
 use super::emulated::{self, EmulatedCommand};
 use super::rules::rejections::NOT_ALLOWED;
 use super::rules::{self, NO_WRITES, READ_ONLY_REPLICA, SlotRestriction};
-use super::{Caller, ReadOnlyReason, ScriptContext, ScriptHooks, ScriptParams};
+use super::{Caller, Copies, ReadOnlyReason, ScriptContext, ScriptHooks, ScriptParams};
 use crate::command::context::ReadCx;
 use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, OUT_OF_MEMORY, Result};
@@ -158,6 +158,7 @@ impl<W: Backend> Dispatcher<W> {
         let found = rules::resolve_call(cx, self.backend.engine_version(), args)?;
         check_permissions()?;
         let Some(command) = found else {
+            cx.scripting.copies.as_ref().map_or(Ok(()), Copies::decline)?;
             cx.probe_all_keys();
             return Ok(CallTarget::Node);
         };
@@ -185,7 +186,13 @@ impl<W: Backend> Dispatcher<W> {
             Run::Read(handler) => {
                 self.backend.track_read(command, &args);
                 let seed = self.backend.next_random();
-                self.backend.view(self.db, seed, |cx| handler(cx, args, reply))
+                self.backend.view(self.db, seed, |cx| {
+                    let Some(copies) = &cx.scripting.copies else {
+                        return handler(cx, args, reply);
+                    };
+                    let (now_ms, rng) = (copies.time_of(cx.db, command, &args), cx.rng.clone());
+                    handler(&ReadCx { now_ms, expiry_cutoff_ms: now_ms, rng, ..*cx }, args, reply)
+                })
             }
             Run::Script(_) | Run::Container(_) | Run::Node => Err(NOT_ALLOWED),
         }
@@ -250,7 +257,7 @@ impl<W: Backend> ScriptContext for Dispatcher<W> {
     }
 
     fn now_ms(&self) -> u64 {
-        self.view(|cx| cx.now_ms)
+        self.view(|cx| cx.scripting.copies.as_ref().map_or(cx.now_ms, |it| it.script_time_ms))
     }
 
     fn on_error_reply(&self, error: &str, from_command: bool) {

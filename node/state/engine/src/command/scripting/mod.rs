@@ -16,6 +16,7 @@
 mod cache;
 mod caller;
 mod calls;
+mod copies;
 mod emulated;
 mod hooks;
 mod persist;
@@ -35,6 +36,7 @@ pub use cache::EvaluatedScripts;
 pub(crate) use cache::ScriptCache;
 pub use caller::{ACL_DENIED_PREFIX, Caller};
 pub(crate) use calls::{Backend, Dispatcher, ReadDispatcher, ReadScriptState, insert_keys};
+pub(crate) use copies::Copies;
 pub use hooks::{ReadOnlyReason, ScriptControl, ScriptHooks};
 pub use rules::{NO_REPLICAS, rejections};
 pub(crate) use rules::{NO_WRITES, READ_ONLY_REPLICA};
@@ -252,8 +254,8 @@ pub(crate) struct Scripting {
     pub reads: ReadScriptState,
     /// Bytes that scripts may have allocated since the node last admitted them. Not replicated.
     pub(crate) unchecked_bytes: Cell<usize>,
-    /// The engine holds only copies of the keys that its scripts declare.
-    pub is_for_copies: bool,
+    /// Present if the engine holds only copies of the keys that its scripts declare.
+    pub copies: Option<Copies>,
     /// All commands, including those outside the engine.
     catalog: OnceCell<Rc<CommandCatalog>>,
     /// Callbacks into the node.

@@ -8,7 +8,7 @@ use core::cell::Cell;
 use quoris_types::Slot;
 use quoris_types::colocation::PREFIX_BYTES_MAX;
 
-use super::ScriptHooks;
+use super::{Copies, ScriptHooks};
 use crate::command::context::ReadCx;
 use crate::command::spec::{Arg, ArgKind, Flags, Traits};
 use crate::command::{Args, Command, Run, find_subcommand};
@@ -153,7 +153,7 @@ impl SlotRestriction {
         let first = first.unwrap_or_default();
         let is_outside = |key| declared != Some(placement.colocation().slot_of(cx.db, key));
         let has_several_slots = keys.clone().skip(1).any(is_outside);
-        let is_cross_slot = cx.scripting.is_for_copies || has_several_slots;
+        let is_cross_slot = cx.scripting.copies.is_some() || has_several_slots;
         // If only its transaction spans shards, the rule must cover keys that are not known here.
         let prefix = if is_cross_slot == has_several_slots { first } else { b"" };
         SlotRestriction {
@@ -183,6 +183,7 @@ impl SlotRestriction {
                 && command.find_key(args, is_blocked).is_some();
             return if must_wait { Err(RULE_CHANGING) } else { Ok(()) };
         };
+        cx.scripting.copies.as_ref().map_or(Ok(()), Copies::decline)?;
         // No rule covers several databases.
         if let Some(script) = self.standalone.as_ref().filter(|script| script.db == cx.db)
             && !command.spec.concerns_several_databases()

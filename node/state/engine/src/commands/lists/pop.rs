@@ -7,8 +7,7 @@ use crate::command::context::WriteCx;
 use crate::command::growth::MemoryGrowth;
 use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    AcrossShards, Flags, Group, Inspection, KeyAccess, Polling, ReplySize, Spec, integer, key,
-    one_of, token,
+    AcrossShards, Flags, Group, KeyAccess, Polling, ReplySize, Spec, integer, key, one_of, token,
 };
 use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::elements;
@@ -59,7 +58,9 @@ const LMPOP: Command = Command {
         .flags(Flags::MOVABLE_KEYS)
         .growth(MemoryGrowth::Unknown)
         .reply_size(ReplySize::CountOption)
-        .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true }))
+        .across_shards(AcrossShards::ByArguments(|args, _| {
+            MultiPopArgs::parse(args, 1, parse_end).ok().map(|_| popping::MULTI_POP)
+        }))
         .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::multi_pop), lmpop),
 };

@@ -72,7 +72,9 @@ const BZMPOP: Command = Command {
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
     .growth(MemoryGrowth::Unknown)
     .reply_size(ReplySize::CountOption)
-    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true }))
+    .across_shards(AcrossShards::ByArguments(|args, _| {
+        MultiPopArgs::parse(args, 2, parse_end).ok().map(|_| popping::MULTI_POP)
+    }))
     .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::blocking_multi_pop), bzmpop),
 };

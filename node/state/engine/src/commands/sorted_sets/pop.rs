@@ -11,8 +11,7 @@ use crate::command::growth::{MemoryGrowth, SORTED_SET_OVERHEAD};
 use crate::command::options::Keyword;
 use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    AcrossShards, Flags, Group, Inspection, KeyAccess, Polling, ReplySize, Spec, integer, key,
-    one_of, token,
+    AcrossShards, Flags, Group, KeyAccess, Polling, ReplySize, Spec, integer, key, one_of, token,
 };
 use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::popping::{self, MultiPopArgs};
@@ -67,7 +66,9 @@ const ZMPOP: Command = Command {
     .flags(Flags::MOVABLE_KEYS)
     .growth(MemoryGrowth::Unknown)
     .reply_size(ReplySize::CountOption)
-    .across_shards(AcrossShards::Inspect(Inspection::Pop { has_count: true }))
+    .across_shards(AcrossShards::ByArguments(|args, _| {
+        MultiPopArgs::parse(args, 1, parse_end).ok().map(|_| popping::MULTI_POP)
+    }))
     .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::multi_pop), zmpop),
 };
