@@ -50,8 +50,9 @@ fn ignore_hangup() {
 fn abort_on_panic() {
     let print_message = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        print_message(info);
+        // A backtrace takes so long that the gateway could apply the same entry, and crash, first.
         quoris_bus::FatalRequests::report_panic();
+        print_message(info);
         std::process::abort();
     }));
 }

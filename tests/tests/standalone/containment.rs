@@ -135,13 +135,13 @@ fn transaction_across_shards_that_stalls_a_leader_is_not_sent_to_the_next() {
 
 #[test]
 fn leader_that_panics_reports_the_running_request() {
-    // A gateway in the same shard could apply the entry, and abort, before it has the report.
-    let mut cluster = shards::start(2, 1, &["--enable-debug-command", "yes"]);
-    let leader = cluster.leader_of("k");
-    cluster.nodes[leader].allow_crash("DEBUG ABORT-ON-APPLY", "its report is under test");
-    let mut client = shards::connect(&cluster, 1 - leader);
-    client.send("MULTI; SET k 1; DEBUG ABORT-ON-APPLY; EXEC");
-    cluster.nodes[1 - leader].wait_for_log("has stalled or crashed its leader");
+    let mut shard = Shard::start(&["--enable-debug-command", "yes"]);
+    for node in &mut shard.cluster.nodes {
+        node.allow_crash("DEBUG ABORT-ON-APPLY", "the report of this panic is under test");
+    }
+    let mut client = shard.connect();
+    client.send("DEBUG ABORT-ON-APPLY");
+    shard.cluster.nodes[shard.gateway].wait_for_log("has stalled or crashed its leader");
 }
 
 #[test]
