@@ -4,7 +4,7 @@ pub struct Step {
     /// The highest causal time in the replies of this transaction.
     #[prost(uint64, tag = "1")]
     pub causal_time_ms: u64,
-    #[prost(oneof = "step::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "step::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub kind: ::core::option::Option<step::Kind>,
 }
 /// Nested message and enum types in `Step`.
@@ -35,6 +35,9 @@ pub mod step {
         /// No client waits for the key with this lock ID any more.
         #[prost(fixed64, tag = "10")]
         Unsubscribe(u64),
+        /// Runs a command under the grant, without a log entry. From cluster version 3.
+        #[prost(message, tag = "11")]
+        Call(super::Call),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -80,6 +83,17 @@ pub struct Lock {
     #[prost(uint32, tag = "13")]
     pub extra_time_ms: u32,
 }
+/// The engine describes the commands, and the response that GRANTED carries.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Call {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub commands: ::prost::bytes::Bytes,
+    /// It is not after the time of the grant.
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    #[prost(bool, tag = "3")]
+    pub in_script: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Part {
     /// Encoded like `Lock.reads`.
@@ -98,6 +112,9 @@ pub struct Part {
     /// It has several requests, which the gateway can also send separately.
     #[prost(bool, tag = "5")]
     pub is_divisible: bool,
+    /// Like `allows_oom`, for its commands.
+    #[prost(bool, tag = "6")]
+    pub is_exempt: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StepReply {
@@ -137,7 +154,7 @@ pub mod step_reply {
     pub enum Status {
         /// The leader cannot serve the step now. It holds no grant for the transaction.
         Unavailable = 0,
-        /// `data` has the replies to the reads.
+        /// `data` has the replies to the reads, or the response to a call.
         Granted = 1,
         Unlocked = 2,
         Prepared = 3,

@@ -104,8 +104,18 @@ fn deposed_leaders_serve_no_reads() {
 
 /// Starts three shards of one node. Returns the gateway, which holds `c`, and the node of `b`.
 pub(super) fn start_three_shards(clock: &SystemClock) -> (Harness, usize, usize) {
+    start_three_shards_with(clock, &[])
+}
+
+fn start_three_shards_with(
+    clock: &SystemClock,
+    settings: &[(&'static str, u64)],
+) -> (Harness, usize, usize) {
     let mut harness =
         start_cluster(ClusterSpec { shards: 3, nodes_per_shard: 1, ..ClusterSpec::ONE_SHARD });
+    for machine in harness.nodes.machines() {
+        settings.iter().for_each(|(name, value)| machine.settings.borrow_mut().set(name, value));
+    }
     run_until(&mut harness, clock, Harness::admin_tasks_done);
     run_for(&mut harness, clock, Duration::from_secs(2));
     let [gateway, node] = ["c", "b"].map(|key| leader_of(&harness, key));
@@ -243,17 +253,18 @@ fn a_lost_home_keeps_only_the_locks_of_atomic_requests() {
 #[test]
 fn a_home_that_runs_a_long_script_is_not_lost() {
     let clock = &SystemClock::simulate();
-    let (mut harness, gateway, _) = start_three_shards(clock);
+    let timeouts =
+        [("standalone-timeout", 100), ("cluster-node-timeout", 100), ("script-time-limit", 0)];
+    let (mut harness, gateway, _) = start_three_shards_with(clock, &timeouts);
     let pipeline = "INCR a\r\nINCR b\r\nINCR a\r\nINCR b\r\nINCR a\r\n";
     let (home, writer) = (leader_of(&harness, "a"), leader_of(&harness, "b"));
-    let timeouts = ["CONFIG", "SET", "standalone-timeout", "100", "cluster-node-timeout", "100"];
-    call(&mut harness, clock, writer, &timeouts);
     assert_eq!(run_until_prepared(&mut harness, clock, gateway, pipeline), ["b", "a"]);
     let address = address_of(&harness, home);
     harness.spawn_client(async move {
         // The key is in another slot of the home.
         let script = ["EVAL_RO", "while true do end", "1", "foo"];
-        drop(query(&address, &script, Duration::from_mins(1)).await);
+        let reply = query(&address, &script, Duration::from_mins(1)).await;
+        panic!("the script has ended: {reply:?}");
     });
     run_for(&mut harness, clock, Duration::from_millis(800));
     let server = harness.nodes.machine(writer).running_server().unwrap();
@@ -325,9 +336,43 @@ fn a_large_request_for_a_hung_shard_delays_no_other_large_request() {
 }
 
 #[test]
+fn scripts_that_wait_for_a_hung_shard_delay_no_other_script() {
+    let clock = &SystemClock::simulate();
+    let (mut harness, gateway, hung) = start_three_shards_with(clock, &[("script-time-limit", 0)]);
+    set_bus_latency(&harness, ROUND_TRIP / 2);
+    let has_started = Rc::new(Cell::new(false));
+    let starter = Rc::clone(&has_started);
+    harness.spawn_admin_task(async move |admin| {
+        let script = "for i = 1, ARGV[1] do redis.call('STRLEN', KEYS[1]) end return 1";
+        let (address, mut clients) = (admin.address(gateway), Vec::new());
+        let mut client = connect_to_gateway(&address).await.unwrap();
+        for key in ["a", "b"] {
+            client.query(&["SETRANGE", key, "20000", "x"]).await.unwrap();
+        }
+        for _ in 0..4 {
+            clients.push(connect_to_gateway(&address).await.unwrap());
+            clients
+                .last_mut()
+                .unwrap()
+                .send(&["EVAL_RO", script, "2", "b", "c", "50"])
+                .await
+                .unwrap();
+            sleep(2 * ROUND_TRIP).await;
+        }
+        starter.set(true);
+        let command = ["EVAL_RO", script, "2", "a", "c", "1"];
+        let reply = timeout(20 * ROUND_TRIP, client.query(&command)).await;
+        assert_eq!(reply.unwrap().unwrap().as_integer(), Some(1));
+    });
+    run_until(&mut harness, clock, |_| has_started.get());
+    harness.nodes.machine(hung).thread.set_stalled(true);
+    run_until(&mut harness, clock, Harness::admin_tasks_done);
+}
+
+#[test]
 fn a_flush_that_waits_for_a_script_delays_no_other_transaction() {
     let clock = &SystemClock::simulate();
-    let (mut harness, gateway, other) = start_three_shards(clock);
+    let (mut harness, gateway, other) = start_three_shards_with(clock, &[("script-time-limit", 0)]);
     harness.spawn_admin_task(async move |admin| {
         let mut script = connect_to_gateway(&admin.address(gateway)).await.unwrap();
         let mut flush = connect(&admin.address(other)).await.unwrap();

@@ -94,7 +94,14 @@ pub(super) async fn run_merged(context: &mut Context) {
     let values = &RefCell::new(BTreeSet::new());
     let (mut pipelines, mut expiring) = (context.fork(1), context.fork(2));
     let counters = join_all((3..7).map(|stream| increment_both(context.fork(stream), values)));
-    tokio::join!(counters, pipeline_scripts(&mut pipelines), compare_deadlines(&mut expiring));
+    let (first, second) = (context.fork(7), context.fork(8));
+    let large = join_all([first, second].map(change_large_values));
+    tokio::join!(
+        counters,
+        large,
+        pipeline_scripts(&mut pipelines),
+        compare_deadlines(&mut expiring)
+    );
 }
 
 /// Increments two counters atomically, in one of several forms. No `values` may be returned twice.
@@ -127,6 +134,28 @@ async fn increment_if_unchanged(client: &mut Client, [first, second]: [&str; 2])
         assert_eq!(value, watched as i64 + 1, "a watched key has changed");
     }
     outcome
+}
+
+/// Changes a list and a set that stay on their shards. The next script sees what the parts have done.
+async fn change_large_values(mut context: Context) {
+    const SCRIPT: &str = "local list, set, counter = unpack(KEYS) \
+        if redis.call('EXISTS', list) == 0 then \
+            redis.call('RPUSH', list, string.rep('x', 20000)) \
+            for i = 1, 20 do redis.call('SADD', set, i .. string.rep('x', 1000)) end \
+        end \
+        local pushed = redis.call('RPUSH', list, 1) - 1 \
+        redis.call('SADD', set, redis.call('SPOP', set)) \
+        return {redis.call('INCR', counter), pushed, redis.call('LLEN', list) - 1, redis.call('SCARD', set)}";
+    let ([list, set], mut client) = (keys(&context, "large"), context.connect());
+    let counter = format!("{set}:count");
+    while !context.stop.get() {
+        let outcome = client.request(&["EVAL", SCRIPT, "3", &list, &set, &counter]).await;
+        if let Outcome::Reply(Reply::Array(replies)) = outcome {
+            let expected = [&replies[0], &replies[0], &Reply::Integer(20)].map(Clone::clone);
+            assert_eq!(replies[1..], expected, "a large value differs from its clone");
+        }
+        sleep(context.rng.millis(0, 100)).await;
+    }
 }
 
 /// Sends scripts for single keys of alternating shards. Some also need an undeclared key.

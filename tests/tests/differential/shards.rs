@@ -1,5 +1,5 @@
-//! Commands, transactions and pipelines on three shards, without hash tags or colocation rules. They
-//! must have the replies of Redis, and the same notifications for each key.
+//! Commands, transactions, scripts and pipelines on three shards, without hash tags or colocation
+//! rules. They must have the replies of Redis, and the same notifications for each key.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -50,14 +50,54 @@ impl Server {
     }
 }
 
-fn random_step(grammar: &Grammar, rng: &mut Rng) -> Vec<Request> {
-    let kind = rng.next_u64() % 4;
+/// Runs the commands in `KEYS`, whose lengths are in `ARGV`. It thus declares every argument.
+const SCRIPT: &str = "local replies, first = {}, 1
+    for i, len in ipairs(ARGV) do
+        replies[i] = redis.pcall(unpack(KEYS, first, first + len - 1))
+        first = first + len
+    end
+    return replies";
+
+/// A value with such an element stays on its shard.
+const LARGE_BYTES: usize = 17_000;
+
+fn random_step(grammar: &Grammar, rng: &mut Rng, has_large_values: bool) -> Vec<Request> {
+    let kind = rng.next_u64() % 5;
     let (rule, count) =
-        [("several", 1), ("command", 5), ("command", 5), ("single", 14)][kind as usize];
+        [("several", 1), ("command", 5), ("command", 6), ("command", 5), ("single", 14)]
+            [kind as usize];
     let mut requests: Vec<_> = (0..count).map(|_| grammar.request(rule, rng)).collect();
+    let is_any =
+        |arg: &[u8], names: &[&str]| names.iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes()));
+    // It is quadratic.
+    requests.retain(|it| !(has_large_values && is_any(&it[0], &["LCS"])));
     if kind == 1 {
         requests.insert(0, vec![b"MULTI".to_vec()]);
         requests.push(vec![b"EXEC".to_vec()]);
+    } else if kind == 2 {
+        requests.retain(|it| !it.iter().any(|arg| is_any(arg, &["EVAL", "EVAL_RO", "MOVE", "DB"])));
+        let (keys, number) = (requests.concat(), |it: usize| it.to_string().into_bytes());
+        let head = [b"EVAL".to_vec(), SCRIPT.into(), number(keys.len())];
+        requests = vec![
+            head.into_iter()
+                .chain(keys)
+                .chain(requests.iter().map(|it| number(it.len())))
+                .collect(),
+        ];
+    }
+    if has_large_values {
+        let commands = [
+            "APPEND string#",
+            "RPUSH list#",
+            "SADD set#",
+            "ZADD zset# 9",
+            "HSET hash# g",
+            "XADD stream# 1-* f",
+        ];
+        let command = commands[rng.next_u64() as usize % commands.len()];
+        let command = command.replace('#', &(1 + rng.next_u64() % 4).to_string());
+        let words = command.split(' ').map(Vec::from);
+        requests.insert(0, words.chain([vec![b'x'; LARGE_BYTES]]).collect());
     }
     requests
 }
@@ -78,7 +118,7 @@ fn keys_on_three_shards_behave_as_on_one_redis_server() {
         let [mut quoris, mut reference] =
             [gateway, redis.address()].map(|it| Server::connect(it, protocol));
         for _ in 0..STEPS {
-            let step = random_step(&grammar, &mut rng);
+            let step = random_step(&grammar, &mut rng, /* has_large_values */ seed % 4 < 2);
             let lines: Vec<_> =
                 step.iter().map(|it| it.join(&b' ').escape_ascii().to_string()).collect();
             assert_eq!(quoris.run(&step), reference.run(&step), "seed {seed}: {lines:#?}");

@@ -15,6 +15,7 @@ mod gray_failures;
 mod hotkeys;
 mod jobs;
 mod large_inputs;
+mod large_values;
 mod memory;
 mod merging;
 mod outages;

@@ -1,7 +1,6 @@
 //! Counts the log entries and log bytes of requests, on the leader's cluster port and on a follower's
-//! standalone port. The cases and their exceptions are in [`cases`].
+//! standalone port, and what they transfer across shards. The cases and their exceptions are in [`cases`].
 
-#[expect(dead_code, reason = "the engine's tests use the rest")]
 #[path = "../../../state/engine/tests/support/cost.rs"]
 mod cases;
 #[allow(dead_code, reason = "the engine's tests use the rest")]
@@ -147,6 +146,58 @@ fn log_does_not_grow_with_the_form_or_the_surroundings() {
             &[Form::Alone, Form::Pipelined, Form::Transaction, Form::Script],
         );
     }
+}
+
+/// Each request runs in a script that also declares a key of every shard.
+#[test]
+fn transfers_across_shards_do_not_grow_with_the_size_of_a_key() {
+    let standalone_ports = [(); 3].map(|()| free_port());
+    let start = |(number, port): (u64, u16)| {
+        Machine::start(number, &["--standalone-port", &port.to_string()])
+    };
+    let machines: Vec<_> = (1..).zip(standalone_ports).map(start).collect();
+    let cluster = TestCluster { plan: bootstrap_plan(&machines, 0, 1), machines }.bootstrap();
+    let conn = &mut Connection::connect(standalone_ports[0]).expect("the node listens");
+    wait_until("the gateway reaches all shards", || (conn.query(&["DBSIZE"]) == "0").then_some(()));
+    let total_bytes = || {
+        let logged = cluster
+            .machines
+            .iter()
+            .map(|it| it.on_node_thread(|server| server.shard.stats().bytes_proposed.get()));
+        let stats = cluster.machines[0]
+            .on_node_thread(|server| server.gateway.forwarder.borrow().transaction_stats());
+        logged.sum::<u64>() + stats.received_bytes
+    };
+    // A key and its template share a slot.
+    let tagged = |script: &str| script.replace("'template:", "'{t}template:");
+    assert_eq!(conn.query(&["EVAL", &tagged(FILL), "1", "{t}", &SIZES[1].to_string()]), "nil");
+    let reset = tagged(RESET)
+        .replace("= ARGV[1],", "= '{t}' .. ARGV[1],")
+        .replace("key == 'stream'", "ARGV[1] == 'stream'")
+        .replace("redis.call('DEL', 'other', 'absent')", "");
+    let engine = Engine::new(Settings::default(), Seeds { hash: [0; 16] });
+    let mut violations = Vec::new();
+    for case in cases::cases(&engine, &mut Rng::new(1)) {
+        let (key, length) = KEYS.into_iter().find(|it| it.0 == case.key).unwrap_or(KEYS[0]);
+        if !case.may_span_shards() || case.may_transfer_by_key_size() {
+            continue;
+        }
+        let name = format!("{{t}}{}", case.key);
+        let args = case.args.iter().map(|it| if *it == case.key { &name } else { it.as_str() });
+        let request =
+            ["EVAL", SCRIPT, "6", &name, "other", "1", "a", "b", "c"].into_iter().chain(args);
+        let request: Vec<_> = request.collect();
+        assert_eq!(conn.query(&["EVAL", &reset, "1", "{t}", key, length]), "nil");
+        conn.query(&["DEL", "other"]);
+        let (before, reply) = (total_bytes(), conn.query(&request));
+        let bytes = total_bytes() - before;
+        if bytes > 8 * (OVERHEAD_BYTES + (request.concat().len() + reply.len()) as u64)
+            || reply.contains("CROSSSLOT")
+        {
+            violations.push(format!("{:?}: {bytes} bytes, {reply:.100}", case.args));
+        }
+    }
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]

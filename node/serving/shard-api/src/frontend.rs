@@ -217,6 +217,11 @@ pub trait Frontend: 'static {
     /// Called before a script runs. If `is_speculative`, nothing about it may be shown yet.
     fn begin_script(self: &Rc<Self>, call: &Call<'_, Self::Client>, is_speculative: bool);
 
+    /// Calls `wait`, during which the current script is suspended and others can run.
+    fn suspend_script(&self, wait: impl FnOnce()) {
+        wait();
+    }
+
     /// Called after a script has written its reply. Returns `Some` if it was speculative.
     fn end_script(
         &self,

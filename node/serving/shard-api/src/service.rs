@@ -18,7 +18,7 @@ use quoris_engine::{
 use quoris_resp::Writer;
 use quoris_topology::ShardId;
 use quoris_transactions::TransactionId;
-use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult};
+use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult, SendCall};
 use quoris_transactions::locks::Access;
 use quoris_transactions::participant::{Lock, Origin, Resolution, Step, StepReply};
 use quoris_types::{LogIndex, Term};
@@ -439,6 +439,7 @@ pub trait Transactions<C> {
         self: Rc<Self>,
         clients: Vec<Rc<C>>,
         job: CopyJob,
+        send_call: SendCall,
     ) -> LocalBoxFuture<'static, Result<CopyResult, CopyError>>;
 }
 

@@ -10,6 +10,7 @@
 //! | Step | Sent to | Logged | Effect |
 //! |---|---|---|---|
 //! | 1. Lock | all shards | no | Locks the keys, checks watched keys, and runs the reads. |
+//! | 1. Call | any shard, any number of times | no | Runs a command on a large value, or on a clone of it. |
 //! | 2. Unlock | shards without a part | no | Validates the grant, and releases it. |
 //! | 2. Prepare | the other writers | yes | Validates the grant, and stores the part with its locks. |
 //! | 3. Decide | the home | yes | Validates the grant, and executes the part. **The commit point.** |

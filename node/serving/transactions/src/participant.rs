@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_engine::CommandError;
-use quoris_engine::transactions::{Part, Record};
+use quoris_engine::transactions::{Clones, Part, Record, RemoteCall};
+use quoris_proto::forwarding::Call;
 use quoris_proto::forwarding::step::Kind;
 pub use quoris_proto::forwarding::step_reply::Status;
 pub use quoris_proto::forwarding::{Lock, Part as PartRequest, Step, StepReply};
@@ -75,6 +76,15 @@ pub trait Replica {
         follows_barrier: bool,
     ) -> Checked<Option<Reading>>;
 
+    /// Runs a call for the keys of `lock`, and returns the response.
+    fn call(
+        &self,
+        from: (Origin, TransactionId),
+        lock: &Lock,
+        call: &RemoteCall,
+        clones: &mut Clones,
+    ) -> Checked<Bytes>;
+
     fn has_lease(&self) -> bool;
 
     /// The shard time of the last applied entry.
@@ -123,11 +133,11 @@ enum State {
     Granted {
         time_ms: u64,
         valid_until_ms: u64,
+        /// They end with the grant, before the part changes the storage that they share.
+        clones: Clones,
     },
     /// Its part has been proposed, so only the log can release its locks.
-    Logged {
-        reserved_bytes: u64,
-    },
+    Logged { reserved_bytes: u64 },
 }
 
 struct Transaction {
@@ -136,7 +146,7 @@ struct Transaction {
     state: State,
     /// When its grant was last renewed, or its part was proposed.
     since: Instant,
-    /// It was granted after the last tick. The time of its reads must not count against it.
+    /// It was granted or used after the last tick. The time of its reads must not count against it.
     is_new_grant: bool,
 }
 
@@ -219,8 +229,12 @@ impl Participant {
         self.open.causal_time_ms = self.open.causal_time_ms.max(step.causal_time_ms);
         let unlogged = |part, is_home| UnloggedPart { part, is_home, received_at: now };
         let result = match (step.kind, refusal) {
-            (Some(Kind::Lock(_) | Kind::Prepare(_) | Kind::Decide(_)), Some(it)) => Err(it),
+            (
+                Some(Kind::Lock(_) | Kind::Call(_) | Kind::Prepare(_) | Kind::Decide(_)),
+                Some(it),
+            ) => Err(it),
             (Some(Kind::Lock(lock)), _) => self.lock(origin, id, lock, replica, now),
+            (Some(Kind::Call(call)), _) => self.call(origin, id, call, replica),
             (Some(Kind::Unlock(_)), _) => self.unlock(origin, id, replica, now),
             (Some(Kind::Prepare(part)), _) => {
                 self.log_part(id, unlogged(part, false), replica, now)
@@ -297,7 +311,9 @@ impl Participant {
         match replica.read((*origin, id), lock, locks, follows_barrier)? {
             None => self.open.pending.push((*origin, id, Pending::Grant)),
             Some(Reading { replies, time_ms, valid_until_ms }) => {
-                (*state, *is_new_grant) = (State::Granted { time_ms, valid_until_ms }, true);
+                let clones = Clones::default();
+                (*state, *is_new_grant) =
+                    (State::Granted { time_ms, valid_until_ms, clones }, true);
                 let granted = StepReply { data: Some(replies), time_ms, ..reply(Status::Granted) };
                 self.outputs.push_back(Output::Reply(*origin, id, granted));
             }
@@ -308,13 +324,38 @@ impl Participant {
     /// Returns the time of the grant, if the keys are still as the transaction has seen them.
     fn validate(&self, id: TransactionId, replica: &impl Replica) -> Checked<u64> {
         match self.transactions.get(&id).map(|it| &it.state) {
-            Some(&State::Granted { time_ms, valid_until_ms }) => {
+            Some(&State::Granted { time_ms, valid_until_ms, .. }) => {
                 assert!(self.locks.is_holder(Owner::Transaction(id)), "a grant holds its locks");
                 let has_expired = replica.applied_time_ms() >= valid_until_ms;
                 if has_expired { Err(reply(Status::Expired)) } else { Ok(time_ms) }
             }
             _ => Err(reply(Status::Revoked)),
         }
+    }
+
+    fn call(
+        &mut self,
+        origin: Origin,
+        id: TransactionId,
+        Call { commands, time_ms, in_script }: Call,
+        replica: &impl Replica,
+    ) -> Checked {
+        let grant_time_ms = self.validate(id, replica)?;
+        let time_ms = time_ms.min(grant_time_ms);
+        let Some(Transaction { lock, state: State::Granted { clones, .. }, is_new_grant, .. }) =
+            self.transactions.get_mut(&id)
+        else {
+            unreachable!("it has a grant");
+        };
+        let call = RemoteCall { shard: 0, commands: commands.into(), time_ms, in_script };
+        let data = Some(replica.call((origin, id), lock, &call, clones)?);
+        *is_new_grant = true;
+        self.outputs.push_back(Output::Reply(
+            origin,
+            id,
+            StepReply { data, ..reply(Status::Granted) },
+        ));
+        Ok(())
     }
 
     fn unlock(

@@ -15,7 +15,9 @@ use std::time::Duration;
 use fastrand::Rng;
 use quoris_engine::effects::Effect;
 use quoris_engine::sessions::SessionChange;
-use quoris_engine::transactions::{CommandList, PartCommand, Record, Scratch, request_id};
+use quoris_engine::transactions::{
+    Clones, CommandList, PartCommand, Record, RemoteCall, Scratch, request_id,
+};
 use quoris_engine::{Engine, Interests, ReadParams, Seeds, Settings, Stamp, VERSION};
 use quoris_resp::encoded::{bulk, elements, integer};
 use quoris_resp::{Writer, encode_command, split_reply};
@@ -150,6 +152,16 @@ impl Replica for State {
             time_ms: self.applied_time_ms(),
             valid_until_ms: if is_stale { 0 } else { u64::MAX },
         }))
+    }
+
+    fn call(
+        &self,
+        _: (Origin, TransactionId),
+        _: &Lock,
+        _: &RemoteCall,
+        _: &mut Clones,
+    ) -> Checked<bytes::Bytes> {
+        unreachable!("all values are small");
     }
 
     fn has_lease(&self) -> bool {
@@ -360,7 +372,7 @@ impl World {
             start: now,
             now,
             topology,
-            scratch: Scratch::new(SEEDS),
+            scratch: Scratch::new(SEEDS, None),
             last_epoch: 0,
             operations: Vec::new(),
             decided_at_ms: BTreeMap::new(),
@@ -660,7 +672,7 @@ impl World {
     fn compute(&mut self, job: &CopyJob) -> CopyResult {
         let (engine, mut replies) = (&self.shards[0].nodes[0].state.engine, Vec::new());
         let stamp = Stamp { now_ms: job.time_ms, seed: 0, engine_version: VERSION };
-        self.scratch.begin(engine.settings(), stamp, &job.keys, 1 << 20);
+        self.scratch.begin(engine.settings(), stamp, &job.keys, 1 << 20, None);
         for unit in &job.units {
             CommandList::for_each(&unit.commands, |PartCommand { db, protocol, args }| {
                 let (command, mut reply) =

@@ -28,7 +28,8 @@ const STACK_BYTES: usize = 8 << 20;
 
 type FiberYielder = Yielder<(), ()>;
 
-/// State shared by a node's fibers and its script host. Only one fiber may be active at a time.
+/// State shared by a node's fibers and its script host. A kill concerns the fiber that is resumed
+/// next, so all other fibers must stay suspended until that has noticed it.
 pub struct FiberControl {
     should_yield: Box<dyn Fn(u64) -> bool>,
     /// Steps since the last yield.

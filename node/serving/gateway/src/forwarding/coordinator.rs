@@ -57,7 +57,10 @@ fn handle(gateway: &Rc<Gateway>, output: Output) -> Option<()> {
             // A client that disconnects cancels its request.
             let sessions = job.units.iter().map(|unit| gateway.clients.get(unit.client));
             let sessions = sessions.collect::<Option<_>>()?;
-            let run = Rc::clone(&gateway.service).run_on_copies(sessions, job);
+            let forwarder = Rc::clone(&gateway.forwarder);
+            let send_call =
+                move |call| forwarder.borrow_mut().coordinator().call(id, call, Instant::now());
+            let run = Rc::clone(&gateway.service).run_on_copies(sessions, job, Box::new(send_call));
             let forwarder = Rc::clone(&gateway.forwarder);
             gateway.tasks.spawn_later(async move {
                 let result = run.await;

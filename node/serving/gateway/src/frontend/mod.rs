@@ -224,6 +224,10 @@ impl Frontend for Gateway {
         self.enter_script(call.client, is_speculative.then(HeldCalls::default));
     }
 
+    fn suspend_script(&self, wait: impl FnOnce()) {
+        self.script_hooks.suspend(wait);
+    }
+
     fn end_script(&self, call: &Call<'_, Session>, result: &Result) -> Option<HeldCalls> {
         self.exit_script(call.command.command_index, result)
     }

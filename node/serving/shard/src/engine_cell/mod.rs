@@ -156,6 +156,12 @@ impl EngineCell {
             .then(|| self.engine.borrow())
     }
 
+    /// Borrows the state for keys that a transaction across shards has locked. No speculation writes
+    /// them. `None` if the state is not valid.
+    pub(crate) fn borrow_for_locked_keys(&self) -> Option<Ref<'_, Engine>> {
+        self.has_valid_state().then(|| self.engine.borrow())
+    }
+
     /// See [`Engine::key_state`]. `None` while an entry is applied or the key may be uncommitted.
     pub(crate) fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> Option<KeyState> {
         let (engine, spans) =

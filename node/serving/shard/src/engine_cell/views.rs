@@ -11,7 +11,7 @@ use quoris_engine::growth::Estimate;
 use quoris_engine::keyspace::{DefragCursor, Placement};
 use quoris_engine::scripting::EvaluatedScripts;
 use quoris_engine::sessions::SessionTable;
-use quoris_engine::transactions::TransactionTable;
+use quoris_engine::transactions::{Scratch, TransactionTable};
 use quoris_engine::{
     Args, Command, Engine, EvictionPolicy, Expired, ExpiryCursor, Garbage, KeyHasher, LookupStats,
     PrefetchTarget, ReplicationStream, Result, Rng, Settings, SlotStates, Stamp, Victims,
@@ -42,6 +42,8 @@ impl<'e> Metadata<'e> {
         fn causal_time_ms() -> u64;
         fn resolve(args: &Args<'_>) -> Option<&'static Command>;
         fn lacks_script(command: &Command, args: &Args<'_>) -> bool;
+        fn lend_script(scratch: &mut Scratch, command: &Command, args: &Args<'_>);
+        fn adopt_script(scratch: &Scratch, command: &Command, args: &Args<'_>);
         fn lookups() -> &LookupStats;
         fn replication_stream() -> Option<&ReplicationStream>;
         fn snapshot_progress() -> Option<(u64, u64)>;

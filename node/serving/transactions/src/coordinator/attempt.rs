@@ -5,24 +5,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_engine::error::WRONG_TYPE;
+use quoris_engine::transactions::RemoteCall;
 use quoris_proto::forwarding::step::Kind;
 use quoris_proto::forwarding::step_reply::Status;
-use quoris_proto::forwarding::{Lock, Part, Step, StepReply, Unit};
+use quoris_proto::forwarding::{Call, Lock, Part, Step, StepReply, Unit};
 use quoris_topology::ShardId;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::group::Group;
 use super::plan::{CopyError, CopyResult, Plan, Unmet};
 use super::request::{Request, Retry};
 use super::{Limits, Output};
+use crate::locks::LockId;
 use crate::{BYTES_MAX, ClientId, TIME_DIFFERENCE_MS_MAX, TransactionId, encode_home};
 
 /// The limit on the replies of each shard, unless the request is [large](Retry::is_large).
 pub(super) const SMALL_BYTES_MAX: usize = 1 << 20;
-
-/// What a run of a pipeline may copy from each shard, per unit. More would cost as much as the round
-/// trips that the run saves.
-const RUN_COPY_BYTES_MAX: usize = 16 << 10;
 
 const TIMES_DIFFER: &str =
     "ERR The times of the shards differ by more than a minute; run cluster-cli doctor";
@@ -44,6 +43,8 @@ pub(super) enum Failure {
     WatchFailed(BTreeSet<ClientId>),
     /// See [`CopyError::Declined`].
     Declined,
+    /// The client needs the whole values of these keys, which have so many bytes.
+    NeedsCopies(ClientId, Vec<(LockId, usize)>),
     /// See [`CopyError::Stopped`].
     Stopped(ClientId, usize, String),
     TooLarge,
@@ -104,6 +105,8 @@ pub(super) struct Attempt {
     peers: Vec<Peer>,
     /// It has released grants while it waited for a slow shard, and asks for them again afterwards.
     has_released: bool,
+    /// Receives the response to the job's current call.
+    caller: Option<oneshot::Sender<Bytes>>,
     causal_time_ms: u64,
     reply_bytes_max: usize,
     pub(super) outputs: VecDeque<Output>,
@@ -127,12 +130,8 @@ impl Attempt {
             },
             ..requests[0].retry
         };
-        let share = |it: &Request| match it.options.is_divisible && !it.copied.is_empty() {
-            true => it.unit_count() * RUN_COPY_BYTES_MAX,
-            false => SMALL_BYTES_MAX,
-        };
         let reply_bytes_max = match retry.is_large {
-            false => SMALL_BYTES_MAX.min(requests.iter().map(share).sum()),
+            false => SMALL_BYTES_MAX,
             true if requests[0].copied.is_empty() => limits.reply_bytes_max,
             // The gateway holds the copies, their values, and the changes.
             true => BYTES_MAX.min(limits.reply_bytes_max / 4),
@@ -149,6 +148,7 @@ impl Attempt {
             lost_shards: Vec::new(),
             peers: shards.iter().map(|_| Peer::default()).collect(),
             has_released: false,
+            caller: None,
             causal_time_ms: 0,
             reply_bytes_max,
             outputs: VecDeque::new(),
@@ -212,6 +212,11 @@ impl Attempt {
                 self.release_grants();
             }
             (Phase::Draining(_), _) => self.release_grants(),
+            (Phase::Computing, Status::Granted) => {
+                let caller = self.caller.take().expect("only a call is awaited");
+                // The job is dropped when the node stops.
+                let _ = caller.send(reply.data.unwrap_or_default());
+            }
             (Phase::Preparing, Status::Prepared | Status::Unlocked)
             | (Phase::Aborting(_), Status::Aborted) => {}
             (Phase::Deciding | Phase::Committing, Status::Executed) => {
@@ -230,6 +235,16 @@ impl Attempt {
         self.advance(now);
     }
 
+    pub(super) fn call(&mut self, call: RemoteCall, caller: oneshot::Sender<Bytes>, now: Instant) {
+        assert!(self.phase == Phase::Computing && self.caller.is_none(), "a job has one call");
+        let RemoteCall { shard, commands, time_ms, in_script } = call;
+        if commands.len() > BYTES_MAX {
+            return self.abort(Failure::TooLarge);
+        }
+        (self.caller, self.step_at) = (Some(caller), now);
+        self.request(shard, Kind::Call(Call { commands: commands.into(), time_ms, in_script }));
+    }
+
     pub(super) fn on_computed(&mut self, result: Result<CopyResult, CopyError>, now: Instant) {
         assert_eq!(self.phase, Phase::Computing, "a job has one result");
         match result {
@@ -238,6 +253,13 @@ impl Attempt {
                 self.prepare();
             }
             Err(CopyError::Declined) => self.abort(Failure::Declined),
+            Err(CopyError::NeedsCopies(client, keys)) => {
+                let keys = keys.into_iter().map(|key| &self.plan.copies[key]);
+                self.abort(Failure::NeedsCopies(
+                    client,
+                    keys.map(|it| (it.id, it.remote_bytes)).collect(),
+                ));
+            }
             Err(CopyError::Stopped { client, unit, error }) => {
                 self.abort(Failure::Stopped(client, unit, error.as_str().into()));
             }
@@ -251,7 +273,9 @@ impl Attempt {
         let Some(at) = self.index_of(shard) else { return };
         self.peers[at].lost_at = Some(now);
         self.lost_shards.push(shard);
-        if matches!(self.phase, Phase::Locking | Phase::Draining(_)) && self.peers[at].is_awaited {
+        let has_reads =
+            matches!(self.phase, Phase::Locking | Phase::Draining(_) | Phase::Computing);
+        if has_reads && self.peers[at].is_awaited {
             self.abort(Failure::Interrupted(shard, self.id));
         } else if self.is_undecided() {
             self.abort(Failure::Unavailable(shard));
@@ -276,11 +300,16 @@ impl Attempt {
         let is_lost = |it: &Peer| it.lost_at.is_some_and(|at| now - at >= limits.request_timeout);
         let holds_locks = self.peers.iter().any(|it| it.time_ms.is_some());
         let timeout = match self.phase {
-            Phase::Locking | Phase::Preparing if self.retry.is_large => Duration::MAX,
+            Phase::Computing if self.caller.is_none() => Duration::MAX,
+            Phase::Locking | Phase::Computing | Phase::Preparing if self.retry.is_large => {
+                Duration::MAX
+            }
             Phase::Draining(_) => limits.request_timeout,
             Phase::Locking if !holds_locks => limits.request_timeout,
             // Other requests wait for the shards that have answered.
-            Phase::Locking | Phase::Preparing => limits.step_timeout + self.retry.extra_time,
+            Phase::Locking | Phase::Computing | Phase::Preparing => {
+                limits.step_timeout + self.retry.extra_time
+            }
             _ => Duration::MAX,
         };
         if now - self.step_at >= timeout {
@@ -464,6 +493,7 @@ impl Attempt {
             growth_bytes: self.plan.shards[at].growth_bytes.max(0) as u64,
             is_divisible: self.requests.len() > 1 || self.requests[0].options.is_divisible,
             allows_oom: self.plan.allows_oom,
+            is_exempt: self.plan.allows_oom && !self.requests.iter().any(Request::has_denyoom_part),
         }
     }
 

@@ -16,11 +16,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use quoris_engine::CommandError;
+use quoris_engine::transactions::RemoteCall;
 use quoris_proto::forwarding::step::Kind;
 use quoris_proto::forwarding::{Step, StepReply, Unit};
 use quoris_resp::encoded::is_null;
 use quoris_topology::ShardId;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::attempt::{Attempt, Failure, Phase, SMALL_BYTES_MAX};
@@ -36,6 +39,9 @@ const TICK_INTERVAL: Duration = Duration::from_millis(50);
 const RUNNING_MAX: usize = 32;
 /// Only this many of the oldest waiting requests keep later ones from overtaking them.
 const PROTECTED_MAX: usize = 16;
+
+/// [`Coordinator::call`] for one job.
+pub type SendCall = Box<dyn Fn(RemoteCall) -> oneshot::Receiver<Bytes>>;
 
 /// The current configuration and memory of the gateway.
 #[derive(Clone, Copy, Debug)]
@@ -117,6 +123,8 @@ pub struct Stats {
     pub conflicts: u64,
     /// Attempts that failed for another reason.
     pub aborted: u64,
+    /// The size of the replies and copies that the shards have sent for them.
+    pub received_bytes: u64,
 }
 
 /// The transactions of one gateway.
@@ -184,7 +192,21 @@ impl Coordinator {
     }
 
     pub fn on_reply(&mut self, shard: ShardId, id: TransactionId, reply: StepReply, now: Instant) {
+        self.stats.received_bytes += reply.data.as_ref().map_or(0, Bytes::len) as u64;
         self.update(id, |attempt| attempt.on_reply(shard, reply, now));
+    }
+
+    /// Sends a call of the job of an [`Output::Compute`], which has one at a time. The channel closes
+    /// without a response if the attempt ends.
+    pub fn call(
+        &mut self,
+        id: TransactionId,
+        call: RemoteCall,
+        now: Instant,
+    ) -> oneshot::Receiver<Bytes> {
+        let (sender, receiver) = oneshot::channel();
+        self.update(id, |attempt| attempt.call(call, sender, now));
+        receiver
     }
 
     /// Takes the result of an [`Output::Compute`].
@@ -453,7 +475,12 @@ fn after_failure(request: &mut Request, failure: &Failure, was_merged: bool) -> 
         Failure::Stopped(stopped, unit, error) if *stopped == client => {
             return Some(request.rejection(*unit, error));
         }
-        Failure::Canceled | Failure::Declined | Failure::Stopped(..) => {}
+        Failure::NeedsCopies(needing, keys) if *needing == client => {
+            retry.is_large |= keys.iter().map(|(_, bytes)| bytes).sum::<usize>() > SMALL_BYTES_MAX;
+            request.whole_copies.extend(keys.iter().map(|(id, _)| id));
+        }
+        Failure::Canceled | Failure::Declined | Failure::Stopped(..) | Failure::NeedsCopies(..) => {
+        }
         Failure::WatchFailed(clients) if clients.contains(&client) => {
             return Some(Outcome::WatchFailed);
         }

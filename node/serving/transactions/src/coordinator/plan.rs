@@ -4,7 +4,7 @@
 //! taking the next one. The reads of a shard are, in this order: the copies, the conditions, the
 //! inspections, and the clients' own reads of keys that the transaction does not write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quoris_engine::CommandError;
@@ -15,14 +15,18 @@ use quoris_engine::transactions::{Change, CommandList, CopiedKey};
 use quoris_resp::encoded::{body, bulk, elements, integer, is_error, is_null};
 use quoris_resp::{Protocol, Writer, encode_command, split_reply};
 use quoris_topology::ShardId;
+use quoris_types::version::SHARDING;
 
 use super::method::{Inspection, Merge, Method};
 use super::request::{CallView, Key, Options, Request};
 use crate::ClientId;
-use crate::locks::{LockSet, LockedKey, Mode};
+use crate::locks::{LockId, LockSet, LockedKey, Mode};
 
 /// The room that a reply initially has for each key.
 const SHORT_REPLY_BYTES: usize = 16;
+
+/// A value with more bytes of memory stays on its shard, unless a command needs all of it.
+const COPY_BYTES_MAX: &[u8] = b"16384";
 
 /// Commands that the caller must run in a [`Scratch`](quoris_engine::transactions::Scratch).
 pub struct CopyJob {
@@ -51,6 +55,8 @@ pub struct CopyUnit {
 pub enum CopyError {
     /// The gateway cannot run it now, or lacks something for a unit that it may decline.
     Declined,
+    /// The client's request needs the whole values of the keys at these indexes.
+    NeedsCopies(ClientId, Vec<usize>),
     /// The script of a unit was killed, or has exceeded its time limit.
     Stopped { client: ClientId, unit: usize, error: CommandError },
     /// The units together have exceeded a limit.
@@ -106,6 +112,15 @@ pub(super) struct ShardPlan {
     pub(super) growth_bytes: i64,
 }
 
+/// Where a key of the [`CopyJob`] belongs.
+pub(super) struct CopyOrigin {
+    shard: usize,
+    db: u16,
+    pub(super) id: LockId,
+    /// Zero unless its value has stayed there.
+    pub(super) remote_bytes: usize,
+}
+
 /// How the reply to a call is obtained.
 enum Answer {
     From(Place),
@@ -137,8 +152,7 @@ pub(super) struct Plan {
     pub(super) rewritten: BTreeMap<ClientId, Vec<u8>>,
     gateway: Exchange,
     has_gateway_commands: bool,
-    /// The shard and the database of each copied key.
-    copies: Vec<(usize, u16)>,
+    pub(super) copies: Vec<CopyOrigin>,
     /// The elements that earlier calls take from each key.
     taken: BTreeMap<(u16, Vec<u8>), i64>,
     /// One per call.
@@ -158,9 +172,17 @@ impl Plan {
         };
         let mut plan =
             Plan { shards: shards.iter().map(new_shard).collect(), locks, ..Plan::default() };
+        let whole: BTreeSet<_> = requests.iter().flat_map(|it| &it.whole_copies).collect();
+        let has_calls = requests[0].options.cluster_version >= SHARDING;
         for ((db, name), key) in copied_keys(requests) {
-            plan.copies.push((plan.shard_of(key), db));
-            plan.ask(key, &[copies::LOAD.spec.name.as_bytes(), name]);
+            plan.copies.push(CopyOrigin {
+                shard: plan.shard_of(key),
+                db,
+                id: key.id,
+                remote_bytes: 0,
+            });
+            let load = [copies::LOAD.spec.name.as_bytes(), name, COPY_BYTES_MAX];
+            plan.ask(key, &load[..if has_calls && !whole.contains(&key.id) { 3 } else { 2 }]);
         }
         // A request with conditions is alone.
         for it in &requests[0].conditions {
@@ -189,13 +211,15 @@ impl Plan {
         requests: &[Request],
         grant_times_ms: &[u64],
     ) -> Result<Option<CopyJob>, Unmet> {
-        let copy = |((db, name), key): ((u16, &[u8]), &Key)| {
-            let reply = self.inspected(key);
+        let copy = |(index, ((db, name), key)): (usize, ((u16, &[u8]), &Key))| {
+            let (reply, shard) = (self.inspected(key), self.shard_of(key));
             let (name, copy) = (Bytes::copy_from_slice(name), reply.slice_ref(bulk(&reply)));
-            let time_ms = grant_times_ms[self.shard_of(key)];
-            CopiedKey { db, name, copy, may_change: key.may_change, time_ms }
+            let remote_bytes = integer(&reply).map(|bytes| bytes as usize);
+            self.copies[index].remote_bytes = remote_bytes.unwrap_or(0);
+            let (may_change, time_ms) = (key.may_change, grant_times_ms[shard]);
+            CopiedKey { db, name, copy, remote_bytes, may_change, shard, time_ms }
         };
-        let keys = copied_keys(requests).into_iter().map(copy).collect();
+        let keys = copied_keys(requests).into_iter().enumerate().map(copy).collect();
         let mut all_hold = true;
         for condition in &requests[0].conditions {
             let reply = self.inspected(&condition.key);
@@ -242,7 +266,8 @@ impl Plan {
     pub(super) fn add_changes(&mut self, result: CopyResult) {
         (self.gateway.replies, self.allows_oom) = (result.replies.into(), result.allows_oom);
         for Change { key, command, growth_bytes } in result.changes {
-            let (shard, db) = key.map_or((self.home.unwrap_or(0), 0), |key| self.copies[key]);
+            let origin = key.map(|key| &self.copies[key]);
+            let (shard, db) = origin.map_or((self.home.unwrap_or(0), 0), |it| (it.shard, it.db));
             self.publishes |= key.is_none();
             self.shards[shard].growth_bytes += growth_bytes;
             self.commands(Place::Part(shard)).next(db, Protocol::Resp2).extend(command);
@@ -308,14 +333,7 @@ impl Plan {
                     out.raw(element);
                 }
             }
-            Merge::Streams => {
-                match replies.iter().filter(|it| !is_null(it)).count() {
-                    0 => out.null_array(),
-                    count if out.is_resp3() => out.map(count),
-                    count => out.array(count),
-                }
-                replies.iter().for_each(|reply| out.raw(body(reply)));
-            }
+            Merge::Streams => streams::merge_stream_replies(&replies, &mut out),
         }
     }
 
@@ -475,8 +493,8 @@ impl Plan {
                 found.iter().position(|it| (integer(it) == Some(1)) != exists)
             }
             Inspection::ReadGroup => {
-                let is_valid = |id| id == b">" as &[u8] || streams::parse_entry_id(id).is_some();
-                let has_valid_id = |at: usize| is_valid(args.get(keys[at].index + keys.len()));
+                let has_valid_id =
+                    |at: usize| streams::is_group_position(args.get(keys[at].index + keys.len()));
                 let failing =
                     (0..keys.len()).find(|at| is_error(&found[2 * at]) || !has_valid_id(*at));
                 if failing.is_none() {

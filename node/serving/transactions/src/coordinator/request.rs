@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quoris_engine::commands::{self, blocking, streams};
 use quoris_engine::growth::MemoryGrowth;
-use quoris_engine::spec::{Group, KeyAccess, Traits};
+use quoris_engine::spec::{Flags, Group, KeyAccess, Traits};
 use quoris_engine::transactions::CopiedKey;
 use quoris_engine::{Args, Command, CommandError, CommandTable};
 use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, parse_i64};
@@ -155,6 +155,8 @@ pub struct Request {
     pub(super) shards: Vec<ShardId>,
     pub(super) locks: LockSet,
     pub(super) copied: BTreeSet<LockId>,
+    /// Those of them that an earlier attempt has needed in full, whatever their size.
+    pub(super) whole_copies: BTreeSet<LockId>,
     pub(super) class: Class,
     pub(super) submitted_at: Option<Instant>,
     pub(super) retry: Retry,
@@ -277,7 +279,10 @@ impl Request {
                 topology.colocation().colocated_slot(key.db, args.get(key.index)).is_none()
             };
             let keys = &self.keys[first_key..];
-            method == Method::Copy && self.options.allows_copies && keys.iter().any(is_spread)
+            // Before that version, it would copy values of any size.
+            let allows_copies =
+                self.options.allows_copies && self.options.cluster_version >= SHARDING;
+            method == Method::Copy && allows_copies && keys.iter().any(is_spread)
         };
         if self.options.is_divisible && !call.is_mergeable() && !is_copyable() {
             return Err(Refusal::Unsupported);
@@ -388,6 +393,13 @@ impl Request {
 
     pub(super) fn writes(&self) -> bool {
         self.calls.iter().any(|call| call.command.is_write())
+    }
+
+    /// Whether a full shard must refuse a command that the gateway does not run.
+    pub(super) fn has_denyoom_part(&self) -> bool {
+        self.calls
+            .iter()
+            .any(|it| it.method != Method::Copy && it.command.spec.flags.has(Flags::DENYOOM))
     }
 
     pub(super) fn size_bytes(&self) -> usize {

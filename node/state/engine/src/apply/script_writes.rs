@@ -8,6 +8,7 @@ use quoris_resp::{Protocol, Writer};
 
 use crate::apply::engine::{Engine, ReadParams};
 use crate::apply::speculation::SpeculativeEntry;
+use crate::apply::transactions::ScratchKeys;
 use crate::command::context::{ReadCx, ScriptCx, ScriptEntry};
 use crate::command::scripting::{
     Backend, Caller, Dispatcher, NO_WRITES, Script, ScriptFlags, ScriptHost, ScriptParams,
@@ -69,7 +70,16 @@ impl ScriptRequest<'_> {
     ) -> Result {
         let left = self.entry.script_bytes_left.checked_sub(recorded_bytes(&args));
         self.entry.script_bytes_left = left.ok_or(ENTRY_TOO_LARGE)?;
-        self.entry.write(&mut self.engine.borrow_mut(), db, command, args, reply)
+        let mut engine = self.engine.borrow_mut();
+        let Some(copies) = engine.scripting.copies.clone() else {
+            return self.entry.write(&mut engine, db, command, args, reply);
+        };
+        copies.run(
+            &mut ScratchKeys { engine: &mut engine, entry: self.entry, db },
+            command,
+            args,
+            reply,
+        )
     }
 }
 

@@ -452,9 +452,6 @@ impl SpeculativeEntry {
             }
             _ => self.discard_savepoint(engine),
         }
-        if let Some(copies) = &engine.scripting.copies {
-            engine.last_stamp.now_ms = copies.time_of(db, command, &args);
-        }
         let (args, in_script) = (args.with_prepared_key(first_key), self.has_script_written);
         let result = self.with_applier(engine, |applier| {
             if starts_multi {
@@ -505,7 +502,7 @@ impl SpeculativeEntry {
         self.entry.as_ref().expect("no command is running")
     }
 
-    fn effects(&self) -> &Effects {
+    pub(super) fn effects(&self) -> &Effects {
         self.suspended().effects()
     }
 

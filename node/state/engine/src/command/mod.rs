@@ -7,9 +7,11 @@
 
 pub mod acl;
 pub mod context;
+pub(crate) mod copies;
 pub mod effects;
 pub mod functions;
 pub mod growth;
+pub(crate) mod list;
 pub mod options;
 pub(crate) mod propagation;
 pub mod scripting;

@@ -6,7 +6,7 @@
 
 use crate::command::Args;
 use crate::command::options;
-use crate::command::spec::{ArgKind, Spec};
+use crate::command::spec::{ArgKind, Flags, Group, Spec};
 use crate::error::{Result, TIMEOUT_NEGATIVE, TIMEOUT_NOT_FLOAT, TIMEOUT_OUT_OF_RANGE};
 
 /// Exclusive upper bound of a timeout, in milliseconds.
@@ -39,6 +39,12 @@ pub fn timeout_index(spec: &Spec, args: &Args<'_>) -> usize {
     let position = spec.args.iter().position(|arg| arg.kind == ArgKind::Double).unwrap_or(0);
     let has_fixed_position = spec.args[..position].iter().all(|arg| !arg.multiple);
     if has_fixed_position { position + 1 } else { args.len() - 1 }
+}
+
+/// Whether a blocking pop or move has a timeout that is invalid, or could be out of range at some time.
+pub fn has_invalid_timeout(spec: &Spec, args: &Args<'_>) -> bool {
+    let parse = || parse_timeout(args.get(timeout_index(spec, args)), 1 << 62);
+    spec.flags.has(Flags::BLOCKING) && spec.group != Group::Stream && parse().is_err()
 }
 
 /// Returns how many elements a key needs before a blocked request can be served: 1, unless

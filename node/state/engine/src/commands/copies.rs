@@ -9,13 +9,13 @@
 
 use alloc::vec::Vec;
 
-use quoris_resp::Writer;
+use quoris_resp::{Writer, parse_i64};
 use quoris_types::version::TRANSACTIONS;
 
 use crate::command::context::{Expiry, ReadCx, WriteCx};
 use crate::command::effects::{Effect, EventClass};
 use crate::command::growth::logical_bytes_within;
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, key, string};
+use crate::command::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
 use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{REPLY_TOO_LARGE, Result, SYNTAX};
 use crate::keyspace::{Entry, ValueBuilder, rdb};
@@ -26,10 +26,13 @@ const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 const RAW: u8 = 1;
 const BLESSED: u8 = 2;
 
-/// `QUORIS.LOAD key`
+/// `QUORIS.LOAD key [limit]`
+///
+/// If the key uses more than `limit` bytes of memory, the reply is that size instead. The argument
+/// exists from cluster version 3.
 pub const LOAD: Command = Command {
     spec: Spec::new("quoris.load", Group::Generic, "0.1.0", "Returns a copy of a key.")
-        .args(&[key("key").access(KeyAccess::READ)])
+        .args(&[key("key").access(KeyAccess::READ), integer("limit").optional()])
         .flags(FLAGS)
         .min_engine_version(TRANSACTIONS),
     run: Run::Read(load),
@@ -59,6 +62,12 @@ pub(crate) fn encode(entry: Option<&Entry>) -> Vec<u8> {
 
 fn load(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let entry = cx.entry(&cx.key(&args, 1));
+    if let Some((entry, limit)) = entry.zip(args.try_get(2).and_then(parse_i64))
+        && entry.memory_bytes() as i64 > limit
+    {
+        reply.count(entry.memory_bytes());
+        return Ok(());
+    }
     if entry.is_some_and(|it| logical_bytes_within(it.value(), reply.remaining()).is_none()) {
         return Err(REPLY_TOO_LARGE);
     }

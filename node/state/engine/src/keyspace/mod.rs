@@ -224,6 +224,11 @@ impl Keyspace {
         self.databases[db as usize].get_or_insert(key, &self.hasher, make)
     }
 
+    /// Returns a copy of an entry, which shares the storage of a large collection.
+    pub(crate) fn clone_entry(&self, db: u16, key: &[u8]) -> Option<Entry> {
+        self.find(db, key).map(Entry::copy)
+    }
+
     /// Inserts an entry. The key must not exist.
     pub fn insert(&mut self, db: u16, key: &Key<'_>, entry: Entry) {
         self.use_database(db);

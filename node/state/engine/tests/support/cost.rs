@@ -25,6 +25,12 @@ const ALLOCATES_BY_KEY_SIZE: &[(&[&str], &str)] = &[
     (&["append"], "a string that grows is reallocated at intervals"),
 ];
 
+/// The commands that may transfer a whole value between shards, apart from those.
+const TRANSFERS_BY_KEY_SIZE: &[(&[&str], &str)] = &[
+    (&["rename", "renamenx"], "it moves the value"),
+    (&["lmovem", "blmovem"], "it is not divided by key"),
+];
+
 /// How a client sends a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
@@ -51,6 +57,18 @@ pub struct Case {
 impl Case {
     pub fn may_allocate_by_key_size(&self) -> bool {
         ALLOCATES_BY_KEY_SIZE.iter().any(|(names, _)| names.contains(&self.command.spec.name))
+    }
+
+    pub fn may_transfer_by_key_size(&self) -> bool {
+        self.may_allocate_by_key_size()
+            || TRANSFERS_BY_KEY_SIZE
+                .iter()
+                .any(|(names, _)| names.contains(&self.command.spec.name))
+    }
+
+    /// Whether a script whose keys are on several shards may call it.
+    pub fn may_span_shards(&self) -> bool {
+        !self.has_unnamed_keys() && self.command.spec.target_database.is_none()
     }
 
     fn has_unnamed_keys(&self) -> bool {

@@ -72,6 +72,18 @@ impl ActiveScript {
     }
 }
 
+impl NodeScriptHooks {
+    /// Detaches the hooks from the current script while `wait` runs.
+    pub(crate) fn suspend(&self, wait: impl FnOnce()) {
+        let (script, held_calls) = (self.script.take(), self.held_calls.take());
+        let reply_info = self.reply_info.take();
+        wait();
+        self.script.replace(script);
+        self.held_calls.replace(held_calls);
+        self.reply_info.set(reply_info);
+    }
+}
+
 impl Gateway {
     /// Attaches the hooks to a script that `session` is starting. Its calls are added to
     /// `held_calls` if that is given, and otherwise reported at once.

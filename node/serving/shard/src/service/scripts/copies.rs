@@ -1,29 +1,94 @@
 //! Runs the commands of a transaction across shards on copies of their keys, on the gateway's node.
 //!
-//! Its scripts use the interpreter and the caches of the local replica, for which they count as
-//! read-only scripts. A script that is stopped aborts the transaction.
+//! Its scripts use the caches of the local replica, for which they count as read-only scripts. A
+//! script that is stopped aborts the transaction.
+//!
+//! A command for a large value is sent to its shard. Two gateways can wait for each other's shards,
+//! so a job that waits holds nothing of its node: it has its own interpreter, does not borrow the
+//! engine, and does not count as a running script.
 
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_bus::Work;
 use quoris_engine::error::{OUT_OF_MEMORY, REPLY_TOO_LARGE};
 use quoris_engine::spec::{Flags, Group, ScriptRole};
-use quoris_engine::transactions::{CommandList, PartCommand, Scratch};
+use quoris_engine::transactions::{
+    Abandonment, CommandList, CopyHost, PartCommand, RemoteCall, Scratch,
+};
 use quoris_engine::{Command, Seeds, Stamp};
 use quoris_resp::Writer;
-use quoris_shard_api::{Call, Client as _, Frontend, ItemKind};
-use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult, CopyUnit};
-use tokio::time::{sleep, timeout};
+use quoris_script::LuaHost;
+use quoris_shard_api::{Call, Client as _, Frontend, ItemKind, RunningScript};
+use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult, CopyUnit, SendCall};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::StopReason;
 use super::fiber::ScriptFiber;
+use super::{Control, StopReason};
 use crate::service::Service;
+
+/// How many jobs may have remote keys. Each can use the memory limit of a script while it waits.
+const WAITING_JOBS_MAX: usize = 4;
+/// A job does not count while it waits longer than this, so that a slow shard delays no other.
+const SLOW_CALL: Duration = Duration::from_millis(50);
+const IDLE_SCRATCHES_MAX: usize = 2;
+/// A longer wait for a response is not the script's fault, and does not count towards its time limit.
+const COUNTED_WAIT_MAX: Duration = Duration::from_millis(10);
 
 type JobResult<T> = Result<T, CopyError>;
 
+pub(super) struct CopyState {
+    #[expect(clippy::vec_box, reason = "an engine is too large to be moved for each use")]
+    idle_scratches: RefCell<Vec<Box<Scratch>>>,
+    waiting_jobs: Semaphore,
+    /// The call of the fiber that has just been suspended.
+    call: RefCell<Option<RemoteCall>>,
+    /// The response for the fiber that is resumed next.
+    response: Cell<Option<Vec<u8>>>,
+}
+
+impl CopyState {
+    pub(super) fn new() -> Self {
+        let (idle_scratches, call, response) = Default::default();
+        CopyState { idle_scratches, waiting_jobs: Semaphore::new(WAITING_JOBS_MAX), call, response }
+    }
+
+    pub(super) fn has_call(&self) -> bool {
+        self.call.borrow().is_some()
+    }
+}
+
 fn is_script(command: &Command) -> bool {
     command.spec.group == Group::Scripting && !command.spec.flags.has(Flags::INTERNAL)
+}
+
+impl<F: Frontend> CopyHost for Control<F> {
+    fn call(&self, call: RemoteCall) -> Option<Vec<u8>> {
+        let service = self.0.upgrade()?;
+        let (scripts, frontend, started_at) =
+            (&service.scripts, service.frontend(), Instant::now());
+        if scripts.fiber_control.is_fiber_killed() || scripts.stop_reason.get().is_some() {
+            return None;
+        }
+        scripts.copies.call.replace(Some(call));
+        let (script, function_request) = (scripts.current.take(), scripts.function_request.take());
+        frontend.suspend_script(|| scripts.fiber_control.suspend());
+        let uncounted = started_at.elapsed().saturating_sub(COUNTED_WAIT_MAX);
+        let script = script.map(|it| RunningScript { started_at: it.started_at + uncounted, ..it });
+        scripts.current.set(script);
+        scripts.function_request.replace(function_request);
+        let limit = frontend.options().script_time_limit;
+        if script.is_some_and(|it| !limit.is_zero() && it.started_at.elapsed() >= limit) {
+            scripts.stop(StopReason::TimeLimit);
+        }
+        scripts.copies.response.take()
+    }
+
+    fn stop_script(&self) {
+        self.0.upgrade().inspect(|service| service.scripts.fiber_control.kill());
+    }
 }
 
 impl<F: Frontend> Service<F> {
@@ -31,6 +96,7 @@ impl<F: Frontend> Service<F> {
         self: Rc<Self>,
         clients: Vec<Rc<F::Client>>,
         job: CopyJob,
+        send_call: SendCall,
     ) -> JobResult<CopyResult> {
         let (mut has_scripts, mut may_be_stale) = (false, false);
         for unit in &job.units {
@@ -46,57 +112,101 @@ impl<F: Frontend> Service<F> {
                         && job.function_version.is_none_or(|it| it > engine.function_version());
             });
         }
-        if !has_scripts {
+        let has_remote_keys = job.keys.iter().any(|key| key.remote_bytes.is_some());
+        if !has_scripts && !has_remote_keys {
             let _executing = self.begin_work(Work::UncommittedWrite);
-            return self.execute_copy_job(&clients, &job);
+            return self.execute_copy_job(&clients, &job, None);
         }
+        let state = &self.scripts.copies;
         let until_ready = async {
             if may_be_stale {
                 self.group.get().apply_committed().await;
             }
-            self.engine.committed().await;
-            while self.scripts.is_running() {
-                sleep(Duration::from_millis(1)).await;
-                self.engine.committed().await;
-            }
+            let permit = state.waiting_jobs.acquire_many(has_remote_keys.into()).await;
+            self.wait_for_turn().await;
+            permit
         };
         // The transaction holds its locks meanwhile.
         let limit = self.shard.cluster().peers.timing().election_max;
-        timeout(limit, until_ready).await.map_err(|_| CopyError::Declined)?;
-        let fiber =
-            ScriptFiber::new(Rc::clone(&self), move || self.execute_copy_job(&clients, &job));
+        let mut permit = timeout(limit, until_ready).await.map_err(|_| CopyError::Declined)?;
+        let (service, host) = (Rc::clone(&self), Rc::new(Control(Rc::downgrade(&self))));
+        let run = move || service.execute_copy_job(&clients, &job, Some(host));
+        let fiber = ScriptFiber::new(Rc::clone(&self), run);
         let mut fiber = fiber.map_err(|_| CopyError::Rejected(OUT_OF_MEMORY))?;
-        match fiber.run_slice() {
-            Some(result) => result,
-            None => fiber.finish().await,
+        loop {
+            if let Some(result) = fiber.run_slice() {
+                return result;
+            }
+            let Some(call) = state.call.take() else {
+                fiber.pause().await;
+                continue;
+            };
+            let mut response = send_call(call);
+            let response = if let Ok(response) = timeout(SLOW_CALL, &mut response).await {
+                response
+            } else {
+                drop(permit);
+                let response = response.await;
+                permit = state.waiting_jobs.acquire().await;
+                response
+            };
+            self.wait_for_turn().await;
+            state.response.set(response.ok().map(Vec::from));
         }
     }
 
-    fn execute_copy_job(&self, clients: &[Rc<F::Client>], job: &CopyJob) -> JobResult<CopyResult> {
-        let new_scratch = || Scratch::new(Seeds { hash: self.engine.metadata().hasher().seed() });
-        let mut scratch = self.scripts.scratch.take().unwrap_or_else(|| Box::new(new_scratch()));
+    /// Waits until a fiber may run, which it must do before the caller yields.
+    async fn wait_for_turn(&self) {
+        while self.scripts.is_running() || self.engine.is_invalid() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Lends an engine without keys, which has an interpreter of its own.
+    pub(in crate::service) fn with_scratch<T>(&self, run: impl FnOnce(&mut Scratch) -> T) -> T {
+        let (idle, hash) =
+            (&self.scripts.copies.idle_scratches, self.engine.metadata().hasher().seed());
+        let reused = idle.borrow_mut().pop().filter(|it| it.hash_seed() == hash);
+        let mut scratch = reused.unwrap_or_else(|| {
+            let host = LuaHost::with_fibers(&self.scripts.fiber_control);
+            Box::new(Scratch::new(Seeds { hash }, Some(Box::new(host))))
+        });
+        let result = run(&mut scratch);
+        if idle.borrow().len() < IDLE_SCRATCHES_MAX {
+            idle.borrow_mut().push(scratch);
+        }
+        result
+    }
+
+    fn execute_copy_job(
+        &self,
+        clients: &[Rc<F::Client>],
+        job: &CopyJob,
+        host: Option<Rc<dyn CopyHost>>,
+    ) -> JobResult<CopyResult> {
         let stamp = Stamp {
             now_ms: job.time_ms,
             seed: self.shard.cluster().peers.next_seed(),
             engine_version: self.shard.sequencer.engine_version(),
         };
-        let budget_bytes = self.accountant.script_memory_limit();
-        scratch.begin(self.engine.metadata().settings(), stamp, &job.keys, budget_bytes);
-        let (mut replies, mut result) = (Vec::new(), Ok(()));
-        for (unit, client) in job.units.iter().zip(clients) {
-            scratch.set_may_decline(unit.may_decline);
-            CommandList::for_each(&unit.commands, |command| {
-                if result.is_ok() {
-                    result =
-                        self.run_on_scratch(&mut scratch, (unit, client), command, &mut replies);
-                }
-            });
-        }
-        let allows_oom = scratch.allows_oom();
-        let (changes, garbage) = scratch.finish(&job.keys);
-        self.shard.lazy_free().free(garbage);
-        self.scripts.scratch.set(Some(scratch));
-        result.map(|()| CopyResult { replies, changes, allows_oom })
+        self.with_scratch(|scratch| {
+            let budget_bytes = self.accountant.script_memory_limit();
+            scratch.begin(self.engine.metadata().settings(), stamp, &job.keys, budget_bytes, host);
+            let (mut replies, mut result) = (Vec::new(), Ok(()));
+            for (unit, client) in job.units.iter().zip(clients) {
+                scratch.set_may_decline(unit.may_decline);
+                CommandList::for_each(&unit.commands, |command| {
+                    if result.is_ok() {
+                        result =
+                            self.run_on_scratch(scratch, (unit, client), command, &mut replies);
+                    }
+                });
+            }
+            let allows_oom = scratch.allows_oom();
+            let (changes, garbage) = scratch.finish(&job.keys);
+            self.shard.lazy_free().free(garbage);
+            result.map(|()| CopyResult { replies, changes, allows_oom })
+        })
     }
 
     fn run_on_scratch(
@@ -114,7 +224,8 @@ impl<F: Frontend> Service<F> {
         let mut run = |scratch: &mut Scratch, reply: &mut Writer<'_>| {
             let result = scratch.run((db, client.script_caller()), command, args, reply);
             is_truncated = reply.is_truncated();
-            result
+            // The statistics count no error for an attempt that is discarded.
+            result.or_else(|error| scratch.abandonment().map(drop).ok_or(error))
         };
         if is_script(command) {
             // Only the shard that has run an `EVAL` caches its script.
@@ -122,19 +233,18 @@ impl<F: Frontend> Service<F> {
                 return Err(CopyError::Declined);
             }
             let info = self.commands.iter().find(|it| it.command.spec.name == command.spec.name);
-            let command = info.expect("the frontend has all commands of the engine");
-            let call = Call { client, command, kind: ItemKind::Write, args, db };
-            let end =
-                scratch.with_scripting(&self.engine.borrow(), command.command, &args, |scratch| {
-                    self.run_script(
-                        &call,
-                        /* is_speculative */ false,
-                        reply,
-                        |it| run(scratch, it),
-                    )
-                });
+            let info = info.expect("the frontend has all commands of the engine");
+            let call = Call { client, command: info, kind: ItemKind::Write, args, db };
+            self.engine.metadata().lend_script(scratch, command, &args);
+            let end = self.run_script(
+                &call,
+                /* is_speculative */ false,
+                reply,
+                |it| run(scratch, it),
+            );
+            self.engine.metadata().adopt_script(scratch, command, &args);
             match (end.stop_reason, end.result) {
-                _ if self.scripts.is_aborted.get() || scratch.has_declined() => {
+                _ if self.scripts.fiber_control.is_fiber_killed() => {
                     return Err(CopyError::Declined);
                 }
                 (Some(StopReason::Killed | StopReason::TimeLimit), Err(error)) => {
@@ -152,6 +262,11 @@ impl<F: Frontend> Service<F> {
         } else if run(scratch, &mut reply) == Err(OUT_OF_MEMORY) {
             return Err(CopyError::Rejected(OUT_OF_MEMORY));
         }
-        if is_truncated { Err(CopyError::Rejected(REPLY_TOO_LARGE)) } else { Ok(()) }
+        match scratch.abandonment() {
+            Some(Abandonment::Declined) => Err(CopyError::Declined),
+            Some(Abandonment::NeedsCopies(keys)) => Err(CopyError::NeedsCopies(unit.client, keys)),
+            None if is_truncated => Err(CopyError::Rejected(REPLY_TOO_LARGE)),
+            None => Ok(()),
+        }
     }
 }

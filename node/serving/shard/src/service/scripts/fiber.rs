@@ -12,14 +12,16 @@ use tokio::time::{Instant, sleep};
 use super::StopReason;
 use crate::service::Service;
 
-/// A closure that runs scripts and can be suspended. Only one exists at a time. Dropping it aborts
-/// the scripts and lets the closure return.
+/// A closure that runs scripts and can be suspended. Only one exists at a time, apart from those that
+/// wait for another shard. Dropping it aborts the scripts and lets the closure return.
 pub(super) struct ScriptFiber<F: Frontend, T: 'static> {
     service: Rc<Service<F>>,
     /// `None` once the closure has returned.
     fiber: Option<Fiber<T>>,
     /// The forwarded request that the next slice continues.
     request: Option<ForwardedId>,
+    /// It waits for another shard, and does not count as running.
+    is_waiting: bool,
 }
 
 impl<F: Frontend, T> ScriptFiber<F, T> {
@@ -31,7 +33,7 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
     ) -> std::io::Result<Self> {
         let fiber = Fiber::start(&service.scripts.fiber_control, body)?;
         let request = service.fatal_requests().running();
-        Ok(ScriptFiber { service, fiber: Some(fiber), request })
+        Ok(ScriptFiber { service, fiber: Some(fiber), request, is_waiting: false })
     }
 
     /// Runs one time slice, and returns the result if the closure has returned.
@@ -44,15 +46,22 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
         let requests = self.service.fatal_requests();
         let outer_request = requests.running();
         requests.set_running(self.request);
+        // A script on copies can outlast a speculation that it has no part in.
+        if engine.is_invalid() {
+            scripts.abort();
+        }
+        let is_speculative = !(engine.is_committed() || engine.is_invalid());
         let result =
-            if engine.is_committed() { fiber.resume() } else { engine.execute(|| fiber.resume()) };
+            if is_speculative { engine.execute(|| fiber.resume()) } else { fiber.resume() };
         self.request = requests.running();
         requests.set_running(outer_request);
-        if result.is_none() {
+        self.is_waiting = result.is_none() && scripts.copies.has_call();
+        if result.is_some() {
+            self.fiber = None;
+        } else if !self.is_waiting {
             scripts.has_yielded.set(true);
             return None;
         }
-        self.fiber = None;
         if scripts.has_yielded.take() {
             scripts.is_aborted.set(false);
             scripts.apply_waker.take().into_iter().for_each(std::task::Waker::wake);
@@ -61,33 +70,37 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
         result
     }
 
-    /// Runs the remaining slices, and enforces the time limit between them.
+    /// Lets other tasks run between two slices, and enforces the time limit.
+    pub(super) async fn pause(&self) {
+        let scripts = &self.service.scripts;
+        let slice = scripts.slice_started_at.get().elapsed();
+        if slice.is_zero() {
+            // A simulated clock advances only while all tasks sleep.
+            sleep(Duration::from_millis(1)).await;
+        } else if let Some(delay) =
+            self.service.shard.cluster().peers.timing().slow_client_delay(slice)
+        {
+            sleep(delay).await;
+        } else {
+            yield_now().await;
+        }
+        let (now, limit) = (Instant::now(), self.service.frontend().options().script_time_limit);
+        if scripts.wants_reload.get() {
+            scripts.can_reload.set(self.service.group.get().confirm_safe_restart().await);
+        } else if let Some(script) = scripts.current.get()
+            && !limit.is_zero()
+            && now - script.started_at >= limit
+        {
+            // After a failure, the script continues and the next slice tries again.
+            let _ = self.service.stop_script(script, StopReason::TimeLimit).await;
+        }
+        self.service.frontend().on_event(ShardEvent::ScriptYielded);
+    }
+
+    /// Runs the remaining slices.
     pub(super) async fn finish(mut self) -> T {
         loop {
-            let scripts = &self.service.scripts;
-            let slice = scripts.slice_started_at.get().elapsed();
-            if slice.is_zero() {
-                // A simulated clock advances only while all tasks sleep.
-                sleep(Duration::from_millis(1)).await;
-            } else if let Some(delay) =
-                self.service.shard.cluster().peers.timing().slow_client_delay(slice)
-            {
-                sleep(delay).await;
-            } else {
-                yield_now().await;
-            }
-            let (now, limit) =
-                (Instant::now(), self.service.frontend().options().script_time_limit);
-            if scripts.wants_reload.get() {
-                scripts.can_reload.set(self.service.group.get().confirm_safe_restart().await);
-            } else if let Some(script) = scripts.current.get()
-                && !limit.is_zero()
-                && now - script.started_at >= limit
-            {
-                // After a failure, the script continues and the next slice tries again.
-                let _ = self.service.stop_script(script, StopReason::TimeLimit).await;
-            }
-            self.service.frontend().on_event(ShardEvent::ScriptYielded);
+            self.pause().await;
             if let Some(result) = self.run_slice() {
                 return result;
             }
@@ -97,7 +110,10 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
 
 impl<F: Frontend, T> Drop for ScriptFiber<F, T> {
     fn drop(&mut self) {
-        while self.fiber.is_some() && self.service.scripts.is_running() && !std::thread::panicking()
+        while self.fiber.is_some()
+            && !self.is_waiting
+            && self.service.scripts.is_running()
+            && !std::thread::panicking()
         {
             self.service.scripts.abort();
             self.run_slice();

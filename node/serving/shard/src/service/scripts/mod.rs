@@ -33,7 +33,6 @@ use std::time::Duration;
 use quoris_engine::Engine;
 use quoris_engine::acl::CommandCatalog;
 use quoris_engine::scripting::ScriptHooks;
-use quoris_engine::transactions::Scratch;
 use quoris_script::{FiberControl, LuaHost};
 use quoris_shard_api::RunningScript;
 use tokio::time::Instant;
@@ -66,8 +65,7 @@ pub(crate) struct ScriptState {
     function_request: RefCell<Vec<u8>>,
     /// Waker of the task that is waiting to apply entries.
     apply_waker: RefCell<Option<Waker>>,
-    /// The engine for [copies], between two uses.
-    scratch: Cell<Option<Box<Scratch>>>,
+    copies: copies::CopyState,
 }
 
 /// Why the node ends a script.
@@ -101,7 +99,7 @@ impl ScriptState {
             can_reload: Cell::new(false),
             function_request: RefCell::default(),
             apply_waker: RefCell::default(),
-            scratch: Cell::default(),
+            copies: copies::CopyState::new(),
         }
     }
 

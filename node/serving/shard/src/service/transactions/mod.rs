@@ -19,7 +19,7 @@ use quoris_shard_api::{
     ClientId, Frontend, LockSubject, ShardEvent, Transactions, Unresolved, Writes as _,
 };
 use quoris_topology::health::StuckLock;
-use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult};
+use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult, SendCall};
 use quoris_transactions::locks::{Access, LockedKey, Owner};
 use quoris_transactions::participant::{
     Lock, Origin, Output, Participant, Resolution, Step, StepReply, TICK_INTERVAL,
@@ -115,11 +115,20 @@ impl<F: Frontend> Transactions<F::Client> for Service<F> {
     fn report(&self, ids: Vec<TransactionId>) -> LocalBoxFuture<'_, Option<Resolution>> {
         Box::pin(async move {
             let term = self.transactions.term.get().filter(|_| self.shard.can_serve())?;
-            // No entry is applied during a script. Silence could make a writer abort.
-            if self.scripts.is_running() {
-                return Some(Resolution::default());
-            }
-            let is_confirmed = self.shard.commit_current_time().await;
+            // No entry is applied during a script, and silence could make a writer abort.
+            let is_delayed_by_script = async {
+                loop {
+                    sleep(self.shard.cluster().peers.timing().election_max).await;
+                    if self.scripts.is_running() {
+                        break;
+                    }
+                }
+            };
+            let is_confirmed = tokio::select! {
+                biased;
+                is_confirmed = self.shard.commit_current_time() => is_confirmed,
+                () = is_delayed_by_script => return Some(Resolution::default()),
+            };
             (is_confirmed && self.group.leader_term() == Some(term)).then_some(())?;
             let (engine, participant) =
                 (self.engine.metadata(), self.transactions.participant.borrow());
@@ -140,8 +149,9 @@ impl<F: Frontend> Transactions<F::Client> for Service<F> {
         self: Rc<Self>,
         clients: Vec<Rc<F::Client>>,
         job: CopyJob,
+        send_call: SendCall,
     ) -> LocalBoxFuture<'static, Result<CopyResult, CopyError>> {
-        Box::pin(self.run_copy_job(clients, job))
+        Box::pin(self.run_copy_job(clients, job, send_call))
     }
 }
 

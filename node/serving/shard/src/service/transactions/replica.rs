@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use quoris_bus::{ForwardedId, Work};
 use quoris_engine::error::{DB_OUT_OF_RANGE, OUT_OF_MEMORY, REPLY_TOO_LARGE, SYNTAX};
 use quoris_engine::growth::{BUDGET_MIN, Estimate, MemoryGrowth};
 use quoris_engine::sessions::RequestId;
 use quoris_engine::spec::{Flags, Group, KeyAccess, Traits};
-use quoris_engine::transactions::{CommandList, PartCommand, request_id};
+use quoris_engine::transactions::{
+    CallLimits, Clones, CommandList, PartCommand, RemoteCall, request_id,
+};
 use quoris_engine::{Command, Engine, ReadParams, Run};
 use quoris_resp::Writer;
 use quoris_shard_api::{Admission, CommandInfo, Frontend, KeyCheck, Leadership as _};
@@ -24,6 +27,9 @@ use crate::service::{Batch, Service};
 
 /// A compressed `DUMP` payload is assumed to become at most this many times larger.
 const DECOMPRESSION_MAX: u64 = 128;
+
+/// About what a fast write copies from the storage that a clone shares with its original.
+const CLONED_CHUNK_BYTES: usize = 16 << 10;
 
 impl<F: Frontend> Replica for Service<F> {
     fn lock_set(&self, keys: &[u8]) -> LockSet {
@@ -58,19 +64,33 @@ impl<F: Frontend> Replica for Service<F> {
         }
         let watches = |client| self.check_watches(client, /* writes */ false, time_ms);
         check_watchers(lock, |client| watches(client) == KeyCheck::Failed)?;
-        let (outer_request, RequestId { client, number }) =
-            (self.fatal_requests().running(), request_id(id));
-        self.fatal_requests().set_running(Some(ForwardedId {
-            session: origin.session,
-            client,
-            number,
-        }));
-        let _executing = self.begin_work(Work::Read);
-        let replies = self.run_reads(&engine, lock, time_ms);
-        self.fatal_requests().set_running(outer_request);
-        let replies = replies.ok_or(reply(Status::TooLarge))?;
-        self.accountant.note_allocation(replies.len());
-        Ok(Some(Reading { replies: replies.into(), time_ms, valid_until_ms }))
+        let replies = self.read_for((origin, id), || self.run_reads(&engine, lock, time_ms))?;
+        Ok(Some(Reading { replies, time_ms, valid_until_ms }))
+    }
+
+    fn call(
+        &self,
+        from: (Origin, TransactionId),
+        lock: &Lock,
+        call: &RemoteCall,
+        clones: &mut Clones,
+    ) -> Checked<Bytes> {
+        let engine = self.engine.borrow_for_locked_keys().ok_or(reply(Status::Unavailable))?;
+        let limits = CallLimits {
+            output_bytes: self.accountant.output_bytes_max(),
+            copied_bytes: (self.accountant.headroom() / 2).max(BUDGET_MIN) as usize,
+            grown_bytes: self.accountant.script_memory_limit(),
+        };
+        let (seed, earlier_bytes) = (self.shard.cluster().peers.next_seed(), clones.memory_bytes());
+        self.read_for(from, || {
+            let (response, garbage) = self
+                .with_scratch(|scratch| scratch.run_call((&engine, clones), call, seed, limits));
+            self.shard.lazy_free().free(garbage);
+            self.accountant.note_allocation(
+                CLONED_CHUNK_BYTES + clones.memory_bytes().saturating_sub(earlier_bytes),
+            );
+            response.filter(|it| it.len() as u64 <= lock.reply_bytes_max)
+        })
     }
 
     fn has_lease(&self) -> bool {
@@ -90,7 +110,7 @@ impl<F: Frontend> Replica for Service<F> {
     ) -> Checked<Option<u64>> {
         let PartEstimate { mut total, reply_bytes, is_denyoom, derives_values, may_retain_memory } =
             self.estimate_part(&part.commands);
-        let is_denyoom = is_denyoom || part.growth_bytes > 0 && !part.allows_oom;
+        let is_denyoom = is_denyoom && !part.is_exempt || part.growth_bytes > 0 && !part.allows_oom;
         let large_bytes = CommandInfo::LARGE_REQUEST_BYTES as u64;
         // A snapshot holds a prepared part in one piece.
         if reply_bytes as u64 > lock.reply_bytes_max.min(self.accountant.output_bytes_max() as u64)
@@ -179,6 +199,24 @@ struct PartEstimate {
 }
 
 impl<F: Frontend> Service<F> {
+    /// Runs commands of a transaction outside the log, so that a stall or a panic is attributed to it.
+    /// `run` returns `None` if their replies are too large.
+    fn read_for(
+        &self,
+        (origin, id): (Origin, TransactionId),
+        run: impl FnOnce() -> Option<Vec<u8>>,
+    ) -> Checked<Bytes> {
+        let (requests, RequestId { client, number }) = (self.fatal_requests(), request_id(id));
+        let outer_request = requests.running();
+        requests.set_running(Some(ForwardedId { session: origin.session, client, number }));
+        let _executing = self.begin_work(Work::Read);
+        let replies = run();
+        requests.set_running(outer_request);
+        let replies = replies.ok_or(reply(Status::TooLarge))?;
+        self.accountant.note_allocation(replies.len());
+        Ok(replies.into())
+    }
+
     fn estimate_part(&self, commands: &[u8]) -> PartEstimate {
         let engine = self.engine.metadata();
         let mut part = PartEstimate::default();

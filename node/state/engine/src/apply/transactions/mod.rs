@@ -5,7 +5,7 @@
 //! its keys were locked, so none of them expires in between. Its replies are recorded in the
 //! [session table](crate::sessions), with the transaction's ID as the client.
 
-mod commands;
+mod calls;
 mod record;
 mod scratch;
 
@@ -15,13 +15,16 @@ use core::cell::Cell;
 
 use quoris_resp::Writer;
 
-pub use self::commands::{CommandList, PartCommand};
+pub use self::calls::{CallLimits, Clones};
 pub use self::record::{Part, Record};
 pub(crate) use self::record::{RECORD, SNAPSHOT_FIELD};
-pub use self::scratch::{Change, CopiedKey, Scratch};
+pub use self::scratch::Scratch;
+pub(crate) use self::scratch::ScratchKeys;
 use crate::apply::engine::{Engine, EntryApplier, ReadParams};
 use crate::apply::sessions::{REPLY_BYTES_MAX, RequestId, SessionChange};
+pub use crate::command::copies::{Abandonment, Change, CopiedKey, CopyHost, RemoteCall};
 use crate::command::effects::Effect;
+pub use crate::command::list::{CommandList, PartCommand};
 use crate::command::{Command, Run};
 use crate::error::{OUT_OF_MEMORY, REPLY_TOO_LARGE, SYNTAX};
 

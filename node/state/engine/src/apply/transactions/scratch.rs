@@ -1,5 +1,6 @@
 //! Runs commands on copies of keys from several shards, and finds what they have changed.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::rc::Rc;
 use alloc::string::String;
@@ -9,87 +10,132 @@ use core::cell::RefCell;
 use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_types::Term;
 
-use super::CommandList;
-use crate::apply::engine::{Engine, ReadParams, Seeds, Stamp};
+use super::{Abandonment, Change, CommandList, CopiedKey, CopyHost};
+use crate::apply::engine::{Engine, ReadParams, Seeds, Stamp, finish_reply};
 use crate::apply::speculation::SpeculativeEntry;
+use crate::command::context::ReadCx;
+use crate::command::copies::{Copies, LocalKeys};
 use crate::command::effects::{Effect, Interests};
-use crate::command::scripting::{Caller, Copies, ReadOnlyReason, ScriptCache, Sha};
-use crate::command::spec::{Flags, ScriptRole};
-use crate::command::{Args, Command, Run};
+use crate::command::scripting::{Caller, ReadOnlyReason, ScriptCache, ScriptHost, Sha};
+use crate::command::spec::{Flags, Group, ScriptRole};
+use crate::command::{Args, Command};
 use crate::commands::copies::{self, STORE};
 use crate::commands::scripts::effects::PUBLISH;
-use crate::error::Result;
+use crate::error::{OUT_OF_MEMORY, Result};
 use crate::keyspace::{Entry, Garbage};
 use crate::settings::Settings;
 
-/// A key and its [copy](crate::commands::copies).
-#[derive(Clone, Debug)]
-pub struct CopiedKey<B> {
-    pub db: u16,
-    pub name: B,
-    pub copy: B,
-    pub may_change: bool,
-    /// The time of its shard when it was locked.
-    pub time_ms: u64,
-}
-
-/// A command that reproduces an effect of the commands that have run.
-#[derive(Debug)]
-pub struct Change {
-    /// The index of the key that it stores, or `None` if it publishes a message.
-    pub key: Option<usize>,
-    pub command: Vec<u8>,
-    /// By how many bytes of memory the key has grown. Negative if it has shrunk.
-    pub growth_bytes: i64,
-}
-
 /// An engine that holds keys only between [`Scratch::begin`] and [`Scratch::finish`].
 pub struct Scratch {
-    engine: RefCell<Engine>,
-    entry: Option<SpeculativeEntry>,
-    /// The memory of each key before the commands.
-    key_bytes: Vec<usize>,
+    pub(super) engine: RefCell<Engine>,
+    pub(super) entry: Option<SpeculativeEntry>,
+}
+
+/// One database of a [`Scratch`].
+pub(crate) struct ScratchKeys<'a> {
+    pub(crate) engine: &'a mut Engine,
+    pub(crate) entry: &'a mut SpeculativeEntry,
+    pub(crate) db: u16,
+}
+
+impl ScratchKeys<'_> {
+    fn params(&self, seed: u64) -> ReadParams {
+        ReadParams { db: self.db, now_ms: 0, expiry_cutoff_ms: 0, seed, updates_access: false }
+    }
+}
+
+impl LocalKeys for ScratchKeys<'_> {
+    fn view<T>(&self, read: impl FnOnce(&ReadCx<'_>) -> T) -> T {
+        let in_script = self.entry.has_script_written;
+        read(&ReadCx { in_script, ..self.engine.read_cx(self.params(0)) })
+    }
+
+    fn run(
+        &mut self,
+        time_ms: u64,
+        command: &'static Command,
+        args: Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Result {
+        self.engine.last_stamp.now_ms = time_ms;
+        if !command.is_write() {
+            let seed = self.entry.script_rng.next_u64();
+            return self.engine.read(self.params(seed), command, args, reply);
+        }
+        // A copy that a shard returns has no other limit.
+        if command.spec.flags.has(Flags::INTERNAL) && command.spec.group == Group::Generic {
+            let left = self.entry.script_bytes_left.checked_sub(args.get(2).len());
+            self.entry.script_bytes_left = left.ok_or(OUT_OF_MEMORY)?;
+        }
+        let earlier_count = self.entry.effect_count();
+        let result = self.entry.write(self.engine, self.db, command, args, reply);
+        for effect in &self.entry.effects().list[earlier_count..] {
+            if let (Effect::Touched { db, key }, Some(copies)) =
+                (effect, &self.engine.scripting.copies)
+            {
+                copies.on_touched(*db, key);
+            }
+        }
+        result
+    }
 }
 
 impl Scratch {
-    pub fn new(seeds: Seeds) -> Self {
-        let engine = RefCell::new(Engine::new(Settings::default(), seeds));
-        Scratch { engine, entry: None, key_bytes: Vec::new() }
+    /// `seeds` must be those of the engines whose [calls](Scratch::run_call) it runs.
+    pub fn new(seeds: Seeds, script_host: Option<Box<dyn ScriptHost>>) -> Self {
+        let mut engine = Engine::new(Settings::default(), seeds);
+        script_host.into_iter().for_each(|host| engine.set_script_host(host));
+        Scratch { engine: RefCell::new(engine), entry: None }
     }
 
-    /// Loads the keys. Commands without keys get the time of `stamp`. All commands together may
-    /// allocate `budget_bytes`.
+    pub fn hash_seed(&self) -> [u8; 16] {
+        self.engine.borrow().keyspace.hasher().seed()
+    }
+
+    /// Loads the keys, which are in the order of their databases and names. Remote ones need a
+    /// `host`. Commands without keys get the time of `stamp`. All commands together may allocate
+    /// `budget_bytes`.
     pub fn begin(
         &mut self,
         settings: &Settings,
         stamp: Stamp,
         keys: &[CopiedKey<impl AsRef<[u8]>>],
         budget_bytes: usize,
+        host: Option<Rc<dyn CopyHost>>,
     ) {
-        let engine = self.engine.get_mut();
+        let (engine, default_time_ms) = (self.engine.get_mut(), stamp.now_ms);
         // The shards decide whether the results fit.
         engine.settings = Settings { out_of_memory: false, multi_shard: true, ..settings.clone() };
         engine.keyspace.ensure_database(settings.databases - 1);
-        let times = keys.iter().map(|key| (key.db, key.name.as_ref().to_vec(), key.time_ms));
-        engine.scripting.copies = Some(Copies::new(times.collect(), stamp.now_ms));
         let now_ms = keys.iter().map(|key| key.time_ms).fold(stamp.now_ms, u64::min);
         let stamp = Stamp { now_ms, ..stamp };
         engine.last_stamp = stamp;
         let mut entry = engine.begin_entry(stamp, Interests::default());
-        for key in keys.iter().filter(|key| !key.copy.as_ref().is_empty()) {
+        for key in keys {
+            let name: &[u8] = match (key.remote_bytes, key.copy.as_ref()) {
+                (Some(_), _) => b"SET",
+                (None, []) => continue,
+                (None, _) => STORE.spec.name.as_bytes(),
+            };
             let mut payload = CommandList::default();
-            let args = [STORE.spec.name.as_bytes(), key.name.as_ref(), key.copy.as_ref()];
+            let args = [name, key.name.as_ref(), key.copy.as_ref()];
             encode_command(payload.next(key.db, Protocol::Resp2), args.into_iter());
             let failure_count = entry.run_payload(&payload.into_bytes());
-            assert_eq!(failure_count, Ok(0), "a shard has encoded the copy");
+            assert_eq!(failure_count, Ok(0), "another node has encoded the copy");
         }
         entry.finish();
-        self.key_bytes = keys.iter().map(|it| engine.key_bytes(it.db, it.name.as_ref())).collect();
+        let bytes_of = |key: &CopiedKey<_>| engine.key_bytes(key.db, AsRef::as_ref(&key.name));
+        let copies = Copies::new(keys, bytes_of, default_time_ms, budget_bytes, host);
+        engine.scripting.copies = Some(Rc::new(copies));
         let interests = Interests { touched: true, notifications: true, script_reads: false };
-        let mut entry =
-            SpeculativeEntry::begin(engine, Term(0), stamp, interests, budget_bytes, budget_bytes);
+        // A script that is stopped discards all results, so nothing is undone.
+        let mut entry = SpeculativeEntry::begin(engine, Term(0), stamp, interests, budget_bytes, 0);
         entry.with_applier(engine, |applier| applier.effects.budget = Some(budget_bytes as u64));
         self.entry = Some(entry);
+    }
+
+    fn copies(&self) -> Rc<Copies> {
+        self.engine.borrow().scripting.copies.clone().expect("the keys have been loaded")
     }
 
     /// Runs a command. A script runs with the permissions of `caller`.
@@ -103,38 +149,35 @@ impl Scratch {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
+        let (copies, spec) = (self.copies(), &command.spec);
         let entry = self.entry.as_mut().expect("the keys have been loaded");
-        let engine = self.engine.get_mut();
-        let copies = engine.scripting.copies.as_mut().expect("the keys have been loaded");
-        copies.script_time_ms = copies.latest_time_of(db, command, &args);
-        engine.last_stamp.now_ms = copies.time_of(db, command, &args);
-        if command.is_write() {
-            // A move can bring a value to another shard.
-            let (spec, is_script) = (&command.spec, matches!(command.run, Run::Script(_)));
-            entry.is_denyoom |=
-                !is_script && (spec.flags.has(Flags::DENYOOM) || spec.key_specs[1].is_some());
+        let is_script = spec.group == Group::Scripting && !spec.flags.has(Flags::INTERNAL);
+        copies.begin_command(db, command, &args);
+        if is_script && command.is_write() {
             return entry.run(&self.engine, (db, caller), command, args, reply);
         }
-        let (engine, seed) = (self.engine.get_mut(), entry.script_rng.next_u64());
-        engine.begin_script_reads(false, ReadOnlyReason::Declared, caller);
-        let params = ReadParams { db, now_ms: 0, expiry_cutoff_ms: 0, seed, updates_access: false };
-        engine.read(params, command, args, reply)
+        entry.has_script_written = false;
+        let (mut keys, mark) =
+            (ScratchKeys { engine: self.engine.get_mut(), entry, db }, reply.mark());
+        if is_script {
+            keys.engine.begin_script_reads(false, ReadOnlyReason::Declared, caller);
+            return keys.run(copies.script_time_ms(), command, args, reply);
+        }
+        // A move can bring a value to another shard.
+        keys.entry.is_denyoom |=
+            command.is_write() && (spec.flags.has(Flags::DENYOOM) || spec.key_specs[1].is_some());
+        finish_reply(copies.run(&mut keys, command, args, reply), mark, reply)
     }
 
-    /// Sets whether the following scripts could also run on the leader of their shard.
-    pub fn set_may_decline(&mut self, may_decline: bool) {
-        self.engine
-            .get_mut()
-            .scripting
-            .copies
-            .iter_mut()
-            .for_each(|it| it.may_decline = may_decline);
+    /// Sets whether the following commands could also run on the leader of their shard. They are then
+    /// declined if they need more than the copies.
+    pub fn set_may_decline(&self, may_decline: bool) {
+        self.copies().may_decline.set(may_decline);
     }
 
-    /// Whether such a script has called a command that needs more than the copies. The results must
-    /// then be discarded.
-    pub fn has_declined(&self) -> bool {
-        self.engine.borrow().scripting.copies.as_ref().is_some_and(|it| it.has_declined.get())
+    /// Why the results so far must be discarded, if they must.
+    pub fn abandonment(&self) -> Option<Abandonment> {
+        self.copies().abandonment.borrow().clone()
     }
 
     /// Whether a full shard may store the changes of the commands that have run.
@@ -142,47 +185,14 @@ impl Scratch {
         self.entry.as_ref().is_some_and(|entry| !entry.is_denyoom)
     }
 
-    /// Calls `run` with the interpreter, the functions and the cached scripts of `lender`, for the
-    /// scripting command `args`. Its script may access only the keys that it declares. A new script
-    /// joins the lender's local cache.
-    pub fn with_scripting<T>(
-        &mut self,
-        lender: &Engine,
-        command: &Command,
-        args: &Args<'_>,
-        run: impl FnOnce(&mut Self) -> T,
-    ) -> T {
-        let (own, lent) = (&mut self.engine.get_mut().scripting, &lender.scripting);
-        (own.hooks, own.control) = (lent.hooks.clone(), lent.control.clone());
-        own.set_catalog(lent.catalog());
-        if command.spec.script_role == Some(ScriptRole::RunsFunction) {
-            own.functions = lent.functions.clone();
-        }
-        let sha = match command.spec.script_role {
-            Some(ScriptRole::RunsSource) => Some(Sha::digest(&args[1])),
-            _ => Sha::parse(&args[1]),
-        };
-        let cached = sha.and_then(|sha| lent.find_for_read(&sha));
-        cached.into_iter().for_each(|script| own.cache.insert_pinned(script));
-        lent.take_host().into_iter().for_each(|host| own.return_host(host));
-        let result = run(self);
-        let own = &mut self.engine.get_mut().scripting;
-        own.uninstall_host().into_iter().for_each(|host| lent.return_host(host));
-        if let Some(script) = sha.and_then(|sha| own.find_for_read(&sha))
-            && lent.cache.get(&script.sha).is_none()
-        {
-            lent.local_cache.borrow_mut().insert_evaluated_local(script);
-        }
-        (own.cache, own.local_cache) = (ScriptCache::default(), RefCell::default());
-        result
-    }
-
     /// Removes the keys, which must be those passed to [`Scratch::begin`].
     pub fn finish(&mut self, keys: &[CopiedKey<impl AsRef<[u8]>>]) -> (Vec<Change>, Vec<Garbage>) {
         let engine = self.engine.get_mut();
+        let state = engine.scripting.copies.take().expect("the keys have been loaded");
         let mut effects = self.entry.take().expect("the keys have been loaded").commit(engine);
         let (mut touched, mut events) = (BTreeSet::new(), BTreeMap::<_, Vec<_>>::new());
-        let (mut changes, mut messages) = (Vec::new(), Vec::new());
+        // A key is stored only after its last remote write.
+        let (mut changes, mut messages) = (state.remote_writes.take(), Vec::new());
         for effect in &effects.list {
             match effect {
                 Effect::Touched { db, key } => drop(touched.insert((*db, &key[..]))),
@@ -203,6 +213,7 @@ impl Scratch {
             let entry = engine.keyspace.find(db, name);
             // Changes such as those to consumer groups do not count as touching a key.
             if key.may_change
+                && !state.is_remote(index)
                 && effects.changes > 0
                 && let copy = copies::encode(entry)
                 && (touched.contains(&id) || copy != key.copy.as_ref())
@@ -210,7 +221,7 @@ impl Scratch {
                 let mut args = alloc::vec![STORE.spec.name.as_bytes(), name, &copy];
                 args.extend(events.get(&id).into_iter().flatten().map(String::as_bytes));
                 let growth_bytes =
-                    entry.map_or(0, Entry::memory_bytes) as i64 - self.key_bytes[index] as i64;
+                    entry.map_or(0, Entry::memory_bytes) as i64 - state.stored_bytes(index) as i64;
                 changes.push(Change { key: Some(index), command: encode(&args), growth_bytes });
             }
             if entry.is_some() {
@@ -229,6 +240,33 @@ impl Scratch {
 }
 
 impl Engine {
+    /// Gives `scratch` the function or the cached script that a scripting command names, and the
+    /// callbacks into the node.
+    pub fn lend_script(&self, scratch: &mut Scratch, command: &Command, args: &Args<'_>) {
+        let (own, other) = (&self.scripting, &mut scratch.engine.get_mut().scripting);
+        (other.hooks, other.control) = (own.hooks.clone(), own.control.clone());
+        other.set_catalog(own.catalog());
+        (other.cache, other.local_cache) = (ScriptCache::default(), RefCell::default());
+        let sha = match command.spec.script_role {
+            Some(ScriptRole::RunsFunction) => return other.functions = own.functions.clone(),
+            Some(ScriptRole::RunsSource) => Some(Sha::digest(&args[1])),
+            _ => Sha::parse(&args[1]),
+        };
+        let cached = sha.and_then(|sha| own.find_for_read(&sha));
+        cached.into_iter().for_each(|script| other.cache.insert_pinned(script));
+    }
+
+    /// Adds the script that `scratch` has compiled for a scripting command to the local cache.
+    pub fn adopt_script(&self, scratch: &Scratch, command: &Command, args: &Args<'_>) {
+        if command.spec.script_role == Some(ScriptRole::RunsSource)
+            && let sha = Sha::digest(&args[1])
+            && let Some(script) = scratch.engine.borrow().scripting.find_for_read(&sha)
+            && self.scripting.cache.get(&sha).is_none()
+        {
+            self.scripting.local_cache.borrow_mut().insert_evaluated_local(script);
+        }
+    }
+
     /// Whether a scripting command names a script by a digest that this replica does not know.
     pub fn lacks_script(&self, command: &Command, args: &Args<'_>) -> bool {
         command.spec.script_role == Some(ScriptRole::RunsDigest)
@@ -236,7 +274,7 @@ impl Engine {
     }
 }
 
-fn encode(args: &[&[u8]]) -> Vec<u8> {
+pub(super) fn encode(args: &[&[u8]]) -> Vec<u8> {
     let mut command = Vec::new();
     encode_command(&mut command, args.iter().copied());
     command

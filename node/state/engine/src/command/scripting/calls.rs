@@ -10,8 +10,9 @@ use quoris_resp::{Protocol, Writer};
 use super::emulated::{self, EmulatedCommand};
 use super::rules::rejections::NOT_ALLOWED;
 use super::rules::{self, NO_WRITES, READ_ONLY_REPLICA, SlotRestriction};
-use super::{Caller, Copies, ReadOnlyReason, ScriptContext, ScriptHooks, ScriptParams};
+use super::{Caller, ReadOnlyReason, ScriptContext, ScriptHooks, ScriptParams};
 use crate::command::context::ReadCx;
+use crate::command::copies::Copies;
 use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, OUT_OF_MEMORY, Result};
 use crate::rng::Rng;
@@ -123,7 +124,9 @@ impl<W: Backend> Dispatcher<W> {
             target => Ok(target),
         });
         let target = target.inspect_err(|error| {
-            self.hooks.iter().for_each(|hooks| hooks.on_rejected(&args, error));
+            if !self.view(|cx| cx.scripting.copies.as_ref().is_some_and(|it| it.is_abandoned())) {
+                self.hooks.iter().for_each(|hooks| hooks.on_rejected(&args, error));
+            }
         })?;
         let db = self.db;
         if let Some(hooks) = &self.hooks {
@@ -158,7 +161,7 @@ impl<W: Backend> Dispatcher<W> {
         let found = rules::resolve_call(cx, self.backend.engine_version(), args)?;
         check_permissions()?;
         let Some(command) = found else {
-            cx.scripting.copies.as_ref().map_or(Ok(()), Copies::decline)?;
+            cx.scripting.copies.as_deref().map_or(Ok(()), Copies::decline_if_possible)?;
             cx.probe_all_keys();
             return Ok(CallTarget::Node);
         };
@@ -186,12 +189,9 @@ impl<W: Backend> Dispatcher<W> {
             Run::Read(handler) => {
                 self.backend.track_read(command, &args);
                 let seed = self.backend.next_random();
-                self.backend.view(self.db, seed, |cx| {
-                    let Some(copies) = &cx.scripting.copies else {
-                        return handler(cx, args, reply);
-                    };
-                    let (now_ms, rng) = (copies.time_of(cx.db, command, &args), cx.rng.clone());
-                    handler(&ReadCx { now_ms, expiry_cutoff_ms: now_ms, rng, ..*cx }, args, reply)
+                self.backend.view(self.db, seed, |mut cx| match &cx.scripting.copies {
+                    None => handler(cx, args, reply),
+                    Some(copies) => copies.run(&mut cx, command, args, reply),
                 })
             }
             Run::Script(_) | Run::Container(_) | Run::Node => Err(NOT_ALLOWED),
@@ -257,7 +257,7 @@ impl<W: Backend> ScriptContext for Dispatcher<W> {
     }
 
     fn now_ms(&self) -> u64 {
-        self.view(|cx| cx.scripting.copies.as_ref().map_or(cx.now_ms, |it| it.script_time_ms))
+        self.view(|cx| cx.scripting.copies.as_ref().map_or(cx.now_ms, |it| it.script_time_ms()))
     }
 
     fn on_error_reply(&self, error: &str, from_command: bool) {

@@ -16,7 +16,6 @@
 mod cache;
 mod caller;
 mod calls;
-mod copies;
 mod emulated;
 mod hooks;
 mod persist;
@@ -36,7 +35,6 @@ pub use cache::EvaluatedScripts;
 pub(crate) use cache::ScriptCache;
 pub use caller::{ACL_DENIED_PREFIX, Caller};
 pub(crate) use calls::{Backend, Dispatcher, ReadDispatcher, ReadScriptState, insert_keys};
-pub(crate) use copies::Copies;
 pub use hooks::{ReadOnlyReason, ScriptControl, ScriptHooks};
 pub use rules::{NO_REPLICAS, rejections};
 pub(crate) use rules::{NO_WRITES, READ_ONLY_REPLICA};
@@ -45,6 +43,7 @@ pub use shebang::ScriptFlags;
 
 use crate::command::Args;
 use crate::command::acl::CommandCatalog;
+use crate::command::copies::Copies;
 use crate::command::functions::Functions;
 use crate::command::spec::ScriptRole;
 use crate::commands;
@@ -255,7 +254,7 @@ pub(crate) struct Scripting {
     /// Bytes that scripts may have allocated since the node last admitted them. Not replicated.
     pub(crate) unchecked_bytes: Cell<usize>,
     /// Present if the engine holds only copies of the keys that its scripts declare.
-    pub copies: Option<Copies>,
+    pub copies: Option<Rc<Copies>>,
     /// All commands, including those outside the engine.
     catalog: OnceCell<Rc<CommandCatalog>>,
     /// Callbacks into the node.

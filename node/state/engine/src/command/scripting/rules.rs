@@ -8,8 +8,9 @@ use core::cell::Cell;
 use quoris_types::Slot;
 use quoris_types::colocation::PREFIX_BYTES_MAX;
 
-use super::{Copies, ScriptHooks};
+use super::ScriptHooks;
 use crate::command::context::ReadCx;
+use crate::command::copies::Copies;
 use crate::command::spec::{Arg, ArgKind, Flags, Traits};
 use crate::command::{Args, Command, Run, find_subcommand};
 use crate::commands::check_sort_pattern_slots;
@@ -183,7 +184,7 @@ impl SlotRestriction {
                 && command.find_key(args, is_blocked).is_some();
             return if must_wait { Err(RULE_CHANGING) } else { Ok(()) };
         };
-        cx.scripting.copies.as_ref().map_or(Ok(()), Copies::decline)?;
+        cx.scripting.copies.as_deref().map_or(Ok(()), Copies::decline_if_possible)?;
         // No rule covers several databases.
         if let Some(script) = self.standalone.as_ref().filter(|script| script.db == cx.db)
             && !command.spec.concerns_several_databases()

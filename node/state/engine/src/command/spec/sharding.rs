@@ -53,6 +53,17 @@ pub enum AcrossShards {
     ByArguments(fn(&Args<'_>, usize) -> Option<AcrossShards>),
 }
 
+impl AcrossShards {
+    /// Applies [`AcrossShards::ByArguments`] to a request, so the result is never that.
+    #[must_use]
+    pub fn resolve(mut self, args: &Args<'_>, key_count: usize) -> Self {
+        while let AcrossShards::ByArguments(select) = self {
+            self = select(args, key_count).unwrap_or(AcrossShards::Copy);
+        }
+        self
+    }
+}
+
 /// How the replies for subsets of the keys become one. An error replaces all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyMerge {

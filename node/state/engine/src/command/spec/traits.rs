@@ -77,6 +77,8 @@ bit_set! {
         HAS_STATUS_FORM = 27;
         /// Scripts cannot call it, although Redis does not give it the flag `noscript`.
         NOT_IN_SCRIPTS = 28;
+        /// It removes the random members of a set that it returns. No other write uses randomness.
+        POPS_RANDOM_MEMBERS = 29;
     }
 }
 

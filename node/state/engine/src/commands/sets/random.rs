@@ -6,7 +6,9 @@ use crate::command::context::{ReadCx, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
 use crate::command::propagation::rewrite;
-use crate::command::spec::{Flags, Group, KeyAccess, Polling, ReplySize, Spec, integer, key};
+use crate::command::spec::{
+    Flags, Group, KeyAccess, Polling, ReplySize, Spec, Traits, integer, key,
+};
 use crate::command::{Args, Command, Run};
 use crate::command::{Propagation, options};
 use crate::commands::elements;
@@ -26,6 +28,7 @@ const SPOP: Command = Command {
         .args(&[key("key").access(KeyAccess::READ_DELETE), integer("count").optional()])
         .complexity("O(N) where N is the number of members removed")
         .flags(Flags::FAST)
+        .traits(Traits::POPS_RANDOM_MEMBERS)
         .growth(MemoryGrowth::PoppedElementsInReply)
         .reply_size(ReplySize::CountArgument)
         .polling(Polling::AbsentSources),

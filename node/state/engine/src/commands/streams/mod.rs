@@ -24,7 +24,7 @@ use alloc::format;
 use alloc::string::String;
 
 pub(crate) use self::delete::parse_options as parse_deletion_options;
-pub use self::read_args::{ReadArgs, parse_stream_read};
+pub use self::read_args::{ReadArgs, is_group_position, merge_stream_replies, parse_stream_read};
 pub(crate) use self::trim_options::Options as AddOptions;
 use crate::command::Command;
 use crate::error::CommandError;

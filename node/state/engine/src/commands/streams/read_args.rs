@@ -2,6 +2,10 @@
 
 use core::ops::Range;
 
+use quoris_resp::Writer;
+use quoris_resp::encoded::{body, is_null};
+
+use super::parse_entry_id;
 use crate::command::Args;
 use crate::command::options;
 use crate::error::{CommandError, Result, SYNTAX, TIMEOUT_NEGATIVE, TIMEOUT_NOT_INTEGER};
@@ -119,4 +123,19 @@ pub fn parse_stream_read<'a>(args: &Args<'a>) -> Option<ReadArgs<'a>> {
         _ => return None,
     };
     ReadArgs::parse(args, kind).ok()
+}
+
+/// Whether `XREADGROUP` accepts an ID.
+pub fn is_group_position(id: &[u8]) -> bool {
+    id == b">" || parse_entry_id(id).is_some()
+}
+
+/// Writes the reply to a read of several streams from the encoded replies for each.
+pub fn merge_stream_replies(replies: &[impl AsRef<[u8]>], out: &mut Writer<'_>) {
+    match replies.iter().filter(|it| !is_null(it.as_ref())).count() {
+        0 => out.null_array(),
+        count if out.is_resp3() => out.map(count),
+        count => out.array(count),
+    }
+    replies.iter().for_each(|reply| out.raw(body(reply.as_ref())));
 }
