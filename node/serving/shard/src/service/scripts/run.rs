@@ -52,7 +52,8 @@ impl<F: Frontend> Service<F> {
             request.shrink_to(1 << 10);
         }
         let (stop_reason, is_aborted) = (scripts.stop_reason.take(), scripts.is_aborted.get());
-        if stop_reason.is_some() {
+        // A fiber that is dropped can outlive the host.
+        if stop_reason.is_some() && !scripts.fiber_control.is_fiber_killed() {
             self.accountant.measure();
         }
         let is_out_of_memory = |error: &quoris_engine::CommandError| {
