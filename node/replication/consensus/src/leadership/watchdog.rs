@@ -7,7 +7,7 @@
 //! followers apply it at the same time.
 //!
 //! The heartbeats continue for `stall_max`, and beyond that while the thread reports the node as
-//! [busy](super::busy). They stop earlier if the [disk is hung](crate::disk::health), which it checks
+//! [busy]. They stop earlier if the [disk is hung](crate::disk::health), which it checks
 //! too. It also [reports the forwarded request](quoris_bus::FatalRequests) that causes a stall.
 //!
 //! The thread starts when it is first needed for any of this.
