@@ -66,10 +66,9 @@ pub struct Lock {
     pub writes: bool,
     #[prost(bool, tag = "8")]
     pub no_touch: bool,
-    /// The clients whose proxies have watched keys to check and lock. At most one
-    /// before cluster version 3.
-    #[prost(uint64, repeated, packed = "false", tag = "9")]
-    pub watchers: ::prost::alloc::vec::Vec<u64>,
+    /// The client whose proxy has watched keys to check and lock; 0 if none.
+    #[prost(uint64, tag = "9")]
+    pub watcher: u64,
     /// The client whose proxy tracks the keys; 0 if none.
     #[prost(uint64, tag = "10")]
     pub tracker: u64,
@@ -82,6 +81,9 @@ pub struct Lock {
     /// Extends the time for which the leader waits for the next step.
     #[prost(uint32, tag = "13")]
     pub extra_time_ms: u32,
+    /// Further clients like `watcher`. From cluster version 3.
+    #[prost(uint64, repeated, tag = "14")]
+    pub other_watchers: ::prost::alloc::vec::Vec<u64>,
 }
 /// The engine describes the commands, and the response that GRANTED carries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -130,7 +132,8 @@ pub struct StepReply {
     /// The last applied entry.
     #[prost(uint64, tag = "5")]
     pub log_index: u64,
-    /// For WATCH_FAILED, indexes into `Lock.watchers`. If it is empty, all have failed.
+    /// For WATCH_FAILED, indexes into the watchers, of which `Lock.watcher` is the
+    /// first. If it is empty, all have failed.
     #[prost(uint32, repeated, tag = "6")]
     pub failed_watchers: ::prost::alloc::vec::Vec<u32>,
     /// The version of the function libraries that the shard has applied.

@@ -46,10 +46,15 @@ pub fn reply(status: Status) -> StepReply {
     StepReply { status: status.into(), ..StepReply::default() }
 }
 
+/// The clients whose watched keys a lock request checks and locks.
+pub fn watchers(lock: &Lock) -> impl Iterator<Item = ClientId> {
+    std::iter::once(lock.watcher).filter(|it| *it != 0).chain(lock.other_watchers.iter().copied())
+}
+
 /// Refuses a lock request if any of its watchers has failed, and names them.
 #[expect(clippy::missing_errors_doc, reason = "see `Checked`")]
 pub fn check_watchers(lock: &Lock, has_failed: impl Fn(ClientId) -> bool) -> Checked {
-    let failed = (0..).zip(&lock.watchers).filter(|(_, client)| has_failed(**client));
+    let failed = (0..).zip(watchers(lock)).filter(|(_, client)| has_failed(*client));
     match failed.map(|(index, _)| index).collect::<Vec<_>>() {
         none if none.is_empty() => Ok(()),
         failed_watchers => Err(StepReply { failed_watchers, ..reply(Status::WatchFailed) }),

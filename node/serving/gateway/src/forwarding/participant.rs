@@ -90,7 +90,8 @@ fn check_lock(
         return Err(reply(Status::Unavailable));
     }
     check_watchers(lock, |client| !proxies.contains_key(&client))?;
-    lock.watchers.iter_mut().for_each(|client| *client = proxies[client].id);
+    let watchers = std::iter::once(&mut lock.watcher).chain(&mut lock.other_watchers);
+    watchers.filter(|client| **client != 0).for_each(|client| *client = proxies[client].id);
     if lock.tracker != 0 {
         // The gateway delivers an early invalidation after the reply.
         let proxy = proxies.get(&lock.tracker).ok_or(reply(Status::Unavailable))?;

@@ -18,6 +18,7 @@ use super::plan::{CopyError, CopyResult, Plan, Unmet};
 use super::request::{Request, Retry};
 use super::{Limits, Output};
 use crate::locks::LockId;
+use crate::participant::watchers;
 use crate::{BYTES_MAX, ClientId, TIME_DIFFERENCE_MS_MAX, TransactionId, encode_home};
 
 /// The limit on the replies of each shard, unless the request is [large](Retry::is_large).
@@ -444,8 +445,9 @@ impl Attempt {
         let (shard, first) = (&mut self.plan.shards[at], &self.requests[0]);
         let awaited = self.requests.iter().flat_map(Request::awaited_keys);
         let client_if = |condition| if condition { first.options.client } else { 0 };
-        let watches = self.requests.iter().map(|it| (it.options.client, &it.options.watched));
-        let watches = watches.chain(self.rivals.iter().map(|(client, shards)| (*client, shards)));
+        let own = self.requests.iter().map(|it| (it.options.client, &it.options.watched));
+        let all = own.chain(self.rivals.iter().map(|(client, shards)| (*client, shards)));
+        let mut watchers = all.filter(|it| it.1.contains(&shard.id)).map(|it| it.0);
         Lock {
             keys: std::mem::take(&mut shard.keys).into(),
             reads: std::mem::take(&mut shard.reads.commands).into_bytes().into(),
@@ -454,7 +456,8 @@ impl Attempt {
             writes: self.requests.iter().any(Request::writes),
             no_touch: first.options.no_touch,
             extra_time_ms: self.retry.extra_time.as_millis().try_into().unwrap_or(u32::MAX),
-            watchers: watches.filter(|it| it.1.contains(&shard.id)).map(|it| it.0).collect(),
+            watcher: watchers.next().unwrap_or(0),
+            other_watchers: watchers.collect(),
             tracker: client_if(first.options.is_tracked),
             noloop_client: client_if(first.options.noloop),
             subscriptions: awaited.filter(|key| key.shard == shard.id).map(|key| key.id).collect(),
@@ -546,9 +549,9 @@ impl Attempt {
             (Status::Paused, _) => Failure::Paused(shard),
             (Status::Expired, _) => Failure::Expired,
             (Status::WatchFailed, _) => {
-                let watchers = self.peers[at].lock.as_ref().map_or(&[][..], |it| &it.watchers);
+                let watchers: Vec<_> = self.peers[at].lock.iter().flat_map(watchers).collect();
                 Failure::WatchFailed(match &reply.failed_watchers[..] {
-                    [] => watchers.iter().copied().collect(),
+                    [] => watchers.into_iter().collect(),
                     all => {
                         all.iter().filter_map(|it| watchers.get(*it as usize)).copied().collect()
                     }

@@ -22,7 +22,7 @@ use quoris_topology::health::StuckLock;
 use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult, SendCall};
 use quoris_transactions::locks::{Access, LockedKey, Owner};
 use quoris_transactions::participant::{
-    Lock, Origin, Output, Participant, Resolution, Step, StepReply, TICK_INTERVAL,
+    Lock, Origin, Output, Participant, Resolution, Step, StepReply, TICK_INTERVAL, watchers,
 };
 use quoris_transactions::{TIME_DIFFERENCE_MS_MAX, TransactionId, decode_shards, is_separable};
 use quoris_types::Term;
@@ -72,12 +72,12 @@ impl<F: Frontend> Transactions<F::Client> for Service<F> {
         // The entry that has opened the stream follows those of all earlier terms.
         self.enter_term(self.group.leader_term());
         if let Some(Kind::Lock(lock)) = &mut step.kind
-            && !lock.watchers.is_empty()
+            && lock.watcher != 0
             && refusal.is_none()
         {
             let (mut keys, watches) = (lock.keys.to_vec(), self.watches.borrow());
-            for client in &lock.watchers {
-                watches.keys_of(*client).for_each(|key| key.encode(&mut keys));
+            for client in watchers(lock) {
+                watches.keys_of(client).for_each(|key| key.encode(&mut keys));
             }
             lock.keys = keys.into();
         }
