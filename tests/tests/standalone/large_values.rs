@@ -3,7 +3,7 @@
 //!
 //! With three shards, the keys `b`, `c` and `a` are on the first, the second and the third.
 
-use quoris_tests::client::{query_text, text};
+use quoris_tests::client::{info, query_text, text};
 
 use super::Client;
 use super::shards::{connect, start};
@@ -57,13 +57,14 @@ fn a_script_that_is_stopped_leaves_a_large_value_unchanged() {
 
 #[test]
 fn a_script_with_many_calls_gets_a_copy() {
-    let cluster = start(3, 1, &[]);
+    let cluster = start(3, 1, &["--script-time-limit", "0"]);
     let client = &mut connect(&cluster, 0);
     fill(client, "RPUSH", "a", 20_000, 0);
-    // With a round trip each, these would exceed the time limit.
-    let script = "for i = 1, 200000 do redis.call('RPOPLPUSH', KEYS[1], KEYS[1]) end \
+    let script = "for i = 1, 20000 do redis.call('RPOPLPUSH', KEYS[1], KEYS[1]) end \
         return redis.call('INCR', KEYS[2])";
     assert_eq!(client.call(&format!("EVAL \"{script}\" 2 a b; LINDEX a 0")), "1; 1");
+    let aborted: Option<u64> = info(cluster.nodes[0].address(), "quoris_transactions_aborted");
+    assert!(aborted > Some(0), "the attempt with calls must have been replaced");
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub struct Options {
     pub acl_version: u64,
     /// The shards on which the client's proxies watch keys.
     pub watched: Vec<ShardId>,
-    /// Those keys, unless they are too many.
+    /// The watched keys, or `None` if there are too many to merge the request.
     pub watched_names: Option<Vec<NameHash>>,
     /// Its proxies track the keys for client-side caching.
     pub is_tracked: bool,
@@ -155,7 +155,7 @@ pub struct Request {
     pub(super) shards: Vec<ShardId>,
     pub(super) locks: LockSet,
     pub(super) copied: BTreeSet<LockId>,
-    /// Those of them that an earlier attempt has needed in full, whatever their size.
+    /// The copied keys that are loaded whatever their size, because an earlier attempt needed that.
     pub(super) whole_copies: BTreeSet<LockId>,
     pub(super) class: Class,
     pub(super) submitted_at: Option<Instant>,

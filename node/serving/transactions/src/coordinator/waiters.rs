@@ -26,7 +26,7 @@ use crate::locks::LockId;
 /// Orders the submissions and the changes that a gateway sees.
 type EventNumber = u64;
 
-/// What a client needs from a key of a database.
+/// The kind of data that a blocked client waits for, with its database.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Demand {
     ListElement(u16),

@@ -123,7 +123,12 @@ impl<F: Frontend> Service<F> {
                 self.group.get().apply_committed().await;
             }
             let permit = state.waiting_jobs.acquire_many(has_remote_keys.into()).await;
-            self.wait_for_turn().await;
+            // The node commands of a script must not see the writes of a speculation.
+            self.engine.committed().await;
+            while self.scripts.is_running() {
+                sleep(Duration::from_millis(1)).await;
+                self.engine.committed().await;
+            }
             permit
         };
         // The transaction holds its locks meanwhile.
@@ -155,7 +160,8 @@ impl<F: Frontend> Service<F> {
         }
     }
 
-    /// Waits until a fiber may run, which it must do before the caller yields.
+    /// Waits until a fiber may be resumed, which must happen before the caller yields. It does not wait
+    /// for a speculation, which lasts indefinitely without a quorum.
     async fn wait_for_turn(&self) {
         while self.scripts.is_running() || self.engine.is_invalid() {
             sleep(Duration::from_millis(1)).await;
