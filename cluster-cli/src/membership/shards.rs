@@ -17,7 +17,7 @@ use crate::{
         naming::{ResolveName, shard_letter},
     },
     error::{CliError, CliResult, ErrorCode},
-    findings::cross_slot_requests,
+    findings::{cross_slot_requests, cross_slot_scripts},
     membership::candidate::{NewNode, inspect_joining, require_same_persistence},
     slots::{
         colocate,
@@ -134,7 +134,7 @@ async fn require_same_databases(client: &mut Client, nodes: &[NewNode]) -> CliRe
     }
 }
 
-/// Reports the requests that only work on one shard, and returns the databases to colocate.
+/// Reports the requests that work only on one shard, or are much faster there, and returns the databases to colocate.
 fn plan_colocation(
     status: &ClusterStatus,
     is_declined: bool,
@@ -147,32 +147,34 @@ fn plan_colocation(
             member.address
         ));
     }
-    let mut by_db = BTreeMap::<u16, (u64, String)>::new();
-    for count in cross_slot_requests(status) {
-        by_db.entry(count.db).or_insert((0, count.command.to_uppercase())).0 += count.requests;
+    let mut by_db = BTreeMap::new();
+    let refused = cross_slot_requests(status).into_iter().map(|it| (it, "get CROSSSLOT"));
+    let slow = cross_slot_scripts(status).into_iter().map(|it| (it, "are several times slower"));
+    for (count, effect) in refused.chain(slow) {
+        let first = by_db.entry(count.db).or_insert((0, count.command.to_uppercase(), effect));
+        first.0 += if first.2 == effect { count.requests } else { 0 };
     }
-    for (db, (requests, command)) in &by_db {
+    for (db, (requests, command, effect)) in &by_db {
         let seen = format!(
-            "standalone clients have sent {} that cannot run across shards in database {db}, such \
-             as {command}",
+            "standalone clients have sent {} in database {db}, such as {command}, that {effect} with \
+             a second shard",
             pluralize(*requests, "request")
         );
         if is_declined {
-            plan.notes.push(format!("{seen}; they will get CROSSSLOT"));
+            plan.notes.push(seen);
             continue;
         }
         // Cluster clients use this database, and either choice is hard to undo.
         if *db == 0 {
             return Err(CliError::aborted(format!(
-                "{seen}. With a second shard they get CROSSSLOT. Either add a rule first \
-                 (`cluster-cli colocate --db 0` or `--prefix`), whose keys the cluster port then \
-                 refuses, or run `add-shard --no-colocate`"
+                "{seen}. Either add a rule first (`cluster-cli colocate --db 0` or `--prefix`), whose \
+                 keys the cluster port then refuses, or run `add-shard --no-colocate`"
             )));
         }
         plan.add_step(format!("database {db} is colocated"));
         plan.notes.push(format!(
-            "{seen}. Colocation keeps them working, but the database stays on one shard and the \
-             cluster port stops serving it; --no-colocate skips this"
+            "{seen}. Colocation avoids that, but the database stays on one shard and the cluster \
+             port stops serving it; --no-colocate skips this"
         ));
     }
     Ok(by_db.into_keys().filter(|_| !is_declined).map(Scope::Database).collect())

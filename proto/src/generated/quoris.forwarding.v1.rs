@@ -4,7 +4,7 @@ pub struct Step {
     /// The highest causal time in the replies of this transaction.
     #[prost(uint64, tag = "1")]
     pub causal_time_ms: u64,
-    #[prost(oneof = "step::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "step::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub kind: ::core::option::Option<step::Kind>,
 }
 /// Nested message and enum types in `Step`.
@@ -38,6 +38,10 @@ pub mod step {
         /// Runs a command under the grant, without a log entry. From cluster version 3.
         #[prost(message, tag = "11")]
         Call(super::Call),
+        /// Adds keys to the grant without waiting for their locks, and runs the reads.
+        /// From cluster version 3.
+        #[prost(message, tag = "12")]
+        Extend(super::Lock),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -84,6 +88,10 @@ pub struct Lock {
     /// Further clients like `watcher`. From cluster version 3.
     #[prost(uint64, repeated, tag = "14")]
     pub other_watchers: ::prost::alloc::vec::Vec<u64>,
+    /// If the reads concern a whole database, the first and the last slot of each
+    /// range that the shard must have. From cluster version 3.
+    #[prost(uint32, repeated, tag = "15")]
+    pub slot_ranges: ::prost::alloc::vec::Vec<u32>,
 }
 /// The engine describes the commands, and the response that GRANTED carries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -632,6 +640,10 @@ pub struct Response {
     /// The first command without a reply needs a lock of an overdue transaction across shards.
     #[prost(bool, tag = "3")]
     pub is_locked: bool,
+    /// The first unit without a reply has a script that needs keys of other slots.
+    /// It must run as a transaction across shards. From cluster version 3.
+    #[prost(bool, tag = "4")]
+    pub needs_transaction: bool,
 }
 /// The blocking command has found nothing and waits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

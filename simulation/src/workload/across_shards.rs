@@ -62,12 +62,19 @@ async fn remove_and_mark(context: &mut Context) -> BTreeMap<u64, u64> {
 
 /// Returns the values and markers that it has read together.
 async fn read_both(context: &mut Context) -> Vec<(u64, u64)> {
+    const SCRIPT: &str = "return {redis.call('GET', ARGV[1]), redis.call('GET', ARGV[2])}";
     let ([key, marker_key], mut client) = (keys(context, "marked"), context.connect());
+    let declared = format!("{key}:declared");
     // A gateway orders its own transactions without locks.
     client.switch_to_next_node();
     let mut reads = Vec::new();
     while !context.stop.get() {
-        if let Some([value, marker]) = pair(client.request(&["MGET", &key, &marker_key]).await) {
+        let outcome = if context.rng.percent(50) {
+            client.request(&["MGET", &key, &marker_key]).await
+        } else {
+            client.request(&["EVAL_RO", SCRIPT, "1", &declared, &key, &marker_key]).await
+        };
+        if let Some([value, marker]) = pair(outcome) {
             reads.extend(parse_number(&value).zip(parse_number(&marker)));
         }
         context.think().await;
@@ -96,8 +103,11 @@ pub(super) async fn run_merged(context: &mut Context) {
     let counters = join_all((3..7).map(|stream| increment_both(context.fork(stream), values)));
     let (first, second) = (context.fork(7), context.fork(8));
     let large = join_all([first, second].map(change_large_values));
+    let shared = &RefCell::new(BTreeSet::new());
+    let undeclared = (9..12).map(|stream| increment_undeclared(context.fork(stream), shared));
     tokio::join!(
         counters,
+        join_all(undeclared),
         large,
         pipeline_scripts(&mut pipelines),
         compare_deadlines(&mut expiring)
@@ -108,13 +118,33 @@ pub(super) async fn run_merged(context: &mut Context) {
 async fn increment_both(mut context: Context, values: &RefCell<BTreeSet<i64>>) {
     const BOTH: &str = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}";
     const ONE: &str = "return redis.call('INCR', KEYS[1])";
+    const UNDECLARED: &str = "return {redis.call('INCR', ARGV[1]), redis.call('INCR', ARGV[2])}";
+    const FOLLOW: &str = "redis.call('SET', KEYS[1], redis.call('GET', ARGV[1])) \
+        return redis.call('INCRBY', KEYS[1], 0)";
     let ([first, second], mut client) = (keys(&context, "merged"), context.connect());
     while !context.stop.get() {
-        let outcome = match context.rng.below(4) {
+        let outcome = match context.rng.below(8) {
             0 => client.request(&["EVAL", BOTH, "2", &first, &second]).await,
             // Only one of the keys is copied.
             1 => client.transaction(&[&["EVAL", ONE, "1", &first], &["INCR", &second]]).await,
-            _ => increment_if_unchanged(&mut client, [&first, &second]).await,
+            2 => client.request(&["EVAL", UNDECLARED, "1", &second, &first, &second]).await,
+            3 => client.request(&["EVAL", UNDECLARED, "0", &first, &second]).await,
+            // The script must see a write that does not run on the gateway.
+            4 => {
+                let script = ["EVAL", FOLLOW, "1", &second, &first];
+                client.transaction(&[&["INCR", &first], &script]).await
+            }
+            5 => {
+                let script = ["EVAL", UNDECLARED, "1", &first, &first, &second];
+                match increment_if_unchanged(&mut client, &first, &[&script]).await {
+                    Outcome::Reply(Reply::Array(mut replies)) => Outcome::Reply(replies.remove(0)),
+                    outcome => outcome,
+                }
+            }
+            _ => {
+                let commands: [&[&str]; 2] = [&["INCR", &first], &["INCR", &second]];
+                increment_if_unchanged(&mut client, &first, &commands).await
+            }
         };
         if let Some([Reply::Integer(value), other]) = pair(outcome) {
             assert_eq!(other, Reply::Integer(value), "the counters differ");
@@ -124,11 +154,33 @@ async fn increment_both(mut context: Context, values: &RefCell<BTreeSet<i64>>) {
     }
 }
 
-async fn increment_if_unchanged(client: &mut Client, [first, second]: [&str; 2]) -> Outcome {
-    let Some(values) = client.watch(&[first]).await else { return Outcome::Refused };
-    let outcome = client.exec(&[&["INCR", first], &["INCR", second]]).await;
+/// Increments a counter directly, or as an undeclared key of a script on its own or another shard.
+async fn increment_undeclared(mut context: Context, values: &RefCell<BTreeSet<i64>>) {
+    const SCRIPT: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])";
+    let ([counter, _], mut client) = (keys(&context, "undeclared"), context.connect());
+    // No gateway and no declared key orders the scripts.
+    let own = format!("own:{}", context.next_value());
+    (0..context.rng.below(3)).for_each(|_| client.switch_to_next_node());
+    while !context.stop.get() {
+        let declared = format!("{own}:{}", context.rng.below(8));
+        let outcome = if context.rng.percent(40) {
+            client.request(&["INCR", &counter]).await
+        } else {
+            client.request(&["EVAL", SCRIPT, "1", &declared, &counter]).await
+        };
+        if let Outcome::Reply(Reply::Integer(value)) = outcome {
+            assert!(values.borrow_mut().insert(value), "an increment to {value} was lost");
+        }
+        context.think().await;
+    }
+}
+
+/// The first integer in the reply to the `commands` is the new value of the key.
+async fn increment_if_unchanged(client: &mut Client, key: &str, commands: &[&[&str]]) -> Outcome {
+    let Some(values) = client.watch(&[key]).await else { return Outcome::Refused };
+    let outcome = client.exec(commands).await;
     if let Outcome::Reply(Reply::Array(replies)) = &outcome
-        && let Some(value) = replies[0].as_integer()
+        && let Some(value) = replies[0].as_slice().map_or(&replies[0], |it| &it[0]).as_integer()
     {
         let watched = parse_number(&values[0]).unwrap_or(0);
         assert_eq!(value, watched as i64 + 1, "a watched key has changed");
@@ -158,15 +210,21 @@ async fn change_large_values(mut context: Context) {
     }
 }
 
-/// Sends scripts for single keys of alternating shards. Some also need an undeclared key.
+/// Sends scripts for single keys of alternating shards. Some also need an undeclared key, of the
+/// same slot or of another.
 async fn pipeline_scripts(context: &mut Context) {
-    const SCRIPT: &str = "if ARGV[1] ~= '' then redis.pcall('INCR', KEYS[1] .. ARGV[1]) end \
-        return {redis.call('INCR', KEYS[1]), ARGV[1] == '' or redis.pcall('EXISTS', KEYS[1] .. ARGV[1])}";
+    const SCRIPT: &str = "local value = redis.call('INCR', KEYS[1]) \
+        if ARGV[1] ~= '' then redis.pcall('INCR', ARGV[1]) end \
+        return {value, ARGV[1] == '' or redis.pcall('EXISTS', ARGV[1])}";
     let (keys, mut client) = (keys(context, "pipelined"), context.connect());
+    let undeclared = keys.clone().map(|key| format!("{key}:undeclared"));
     while !context.stop.get() {
+        // Commands for one shard form one request.
+        let stride = 1 + context.rng.below(3) as usize;
         let request = |index: usize| {
-            let suffix = if context.rng.percent(5) { ":undeclared" } else { "" };
-            vec!["EVAL", SCRIPT, "1", &keys[index % 2], suffix]
+            let other = &undeclared[context.rng.below(2) as usize];
+            let other = if context.rng.percent(15) { other } else { "" };
+            vec!["EVAL", SCRIPT, "1", &keys[index / stride % 2], other]
         };
         let requests: Vec<_> = (0..6).map(request).collect();
         let mut latest = [0; 2];
@@ -174,7 +232,7 @@ async fn pipeline_scripts(context: &mut Context) {
             let Some([Reply::Integer(value), exists]) = pair(outcome) else { continue };
             assert_eq!(exists, Reply::Integer(1), "a script has lost its undeclared key");
             assert!(
-                std::mem::replace(&mut latest[index % 2], value) < value,
+                std::mem::replace(&mut latest[index / stride % 2], value) < value,
                 "scripts were reordered"
             );
         }

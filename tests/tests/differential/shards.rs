@@ -50,13 +50,23 @@ impl Server {
     }
 }
 
-/// Runs the commands in `KEYS`, whose lengths are in `ARGV`. It thus declares every argument.
-const SCRIPT: &str = "local replies, first = {}, 1
-    for i, len in ipairs(ARGV) do
-        replies[i] = redis.pcall(unpack(KEYS, first, first + len - 1))
-        first = first + len
+/// Runs the commands whose words follow each other in `KEYS` and `ARGV`, each after its length. Any
+/// prefix of them can thus be declared. It then lists the keys.
+const SCRIPT: &str = "local words, replies, first = {unpack(KEYS)}, {}, 1
+    for _, word in ipairs(ARGV) do words[#words + 1] = word end
+    while words[first] do
+        replies[#replies + 1] = redis.pcall(unpack(words, first + 1, first + words[first]))
+        first = first + words[first] + 1
     end
-    return replies";
+    if #words % 4 > 0 then return replies end
+    local names, scanned, page = redis.call('KEYS', '*t*'), {}, {0}
+    repeat
+        page = redis.call('SCAN', page[1], 'TYPE', 'list', 'COUNT', 5)
+        for _, name in ipairs(page[2]) do scanned[name] = true end
+    until page[1] == '0'
+    for name in pairs(scanned) do names[#names + 1] = name end
+    table.sort(names)
+    return {replies, names, redis.call('DBSIZE')}";
 
 /// A value with such an element stays on its shard.
 const LARGE_BYTES: usize = 17_000;
@@ -71,19 +81,24 @@ fn random_step(grammar: &Grammar, rng: &mut Rng, has_large_values: bool) -> Vec<
         |arg: &[u8], names: &[&str]| names.iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes()));
     // It is quadratic.
     requests.retain(|it| !(has_large_values && is_any(&it[0], &["LCS"])));
-    if kind == 1 {
+    if kind == 2 {
+        let name = if rng.next_u64().is_multiple_of(5) { "EVAL_RO" } else { "EVAL" };
+        requests.retain(|it| !is_any(&it[0], &["EVAL", "EVAL_RO"]));
+        // Redis counts it as a write.
+        requests.retain(|it| !(name == "EVAL_RO" && is_any(&it[0], &["PFCOUNT"])));
+        let number = |it: usize| it.to_string().into_bytes();
+        let with_length = |it: Request| std::iter::once(number(it.len())).chain(it);
+        let words: Vec<_> = requests.into_iter().flat_map(with_length).collect();
+        let declared = [0, 1, 3, 8, words.len()][rng.next_u64() as usize % 5].min(words.len());
+        let script = [name.into(), SCRIPT.into(), number(declared)].into_iter().chain(words);
+        // Commands around it, in a pipeline or a transaction.
+        let others = 2 * (rng.next_u64() as usize % 3);
+        requests = (0..others).map(|_| grammar.request("single", rng)).collect();
+        requests.insert(others / 2, script.collect());
+    }
+    if kind == 1 || kind == 2 && rng.next_u64().is_multiple_of(3) {
         requests.insert(0, vec![b"MULTI".to_vec()]);
         requests.push(vec![b"EXEC".to_vec()]);
-    } else if kind == 2 {
-        requests.retain(|it| !it.iter().any(|arg| is_any(arg, &["EVAL", "EVAL_RO", "MOVE", "DB"])));
-        let (keys, number) = (requests.concat(), |it: usize| it.to_string().into_bytes());
-        let head = [b"EVAL".to_vec(), SCRIPT.into(), number(keys.len())];
-        requests = vec![
-            head.into_iter()
-                .chain(keys)
-                .chain(requests.iter().map(|it| number(it.len())))
-                .collect(),
-        ];
     }
     if has_large_values {
         let commands = [

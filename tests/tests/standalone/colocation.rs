@@ -194,7 +194,9 @@ fn clients_see_no_error_while_their_keys_are_colocated() {
 fn doctor_suggests_the_rule_for_failed_requests() {
     let cluster = start(2, 1, &[]);
     for node in 0..2 {
-        connect(&cluster, node).call("EVAL \"redis.call('INCR', 'bull:b')\" 1 bull:a; MGET a b");
+        let client = &mut connect(&cluster, node);
+        client.call("MULTI; GET bull:a; MEMORY USAGE bull:b; EXEC; MGET a b");
+        client.call(&vec!["EVAL \"redis.call('GET', 'job:b')\" 1 job:a"; 5000].join("; "));
     }
     let report = cli(&["doctor", &address(&cluster)]).stdout;
     assert!(
@@ -202,7 +204,9 @@ fn doctor_suggests_the_rule_for_failed_requests() {
         "{report}"
     );
     assert_eq!(report.matches("cluster-cli colocate --prefix bull: --node").count(), 1, "{report}");
+    assert!(report.contains("10,000 requests across shards ran scripts: prefix job:"), "{report}");
     colocate(&cluster, "--prefix bull:").success();
+    colocate(&cluster, "--prefix job:").success();
     wait::until("the advice is gone", || {
         (!cli(&["doctor", &address(&cluster)]).stdout.contains("colocate")).then_some(())
     });
@@ -218,6 +222,10 @@ fn add_shard_colocates_the_databases_that_need_it_and_remove_shard_is_invisible(
     let undeclared = "SELECT 5; EVAL \"return redis.call('GET', ARGV[1])\" 0 a; \
                       SELECT 6; SORT ids GET name:*; SELECT 4";
     client.call(undeclared);
+    // Scripts count only if they are frequent.
+    client.call("SELECT 7; EVAL \"return redis.call('GET', ARGV[1])\" 0 a; SELECT 5");
+    client.call(&vec!["EVAL 'return 1' 2 a b"; 10_000].join("; "));
+    client.call("SELECT 4");
     fill(client, 200);
     assert_colocated(client, "");
     // On one shard, a prefix can cover existing keys of any slot.
@@ -229,7 +237,8 @@ fn add_shard_colocates_the_databases_that_need_it_and_remove_shard_is_invisible(
         output.code == Some(0) && output.stderr.contains("database 4 is colocated"),
         "{output:?}"
     );
-    assert!(!colocate(&cluster, "list").success().contains("db 0"));
+    let rules = colocate(&cluster, "list").success();
+    assert_eq!(["db 0", "db 5", "db 7"].map(|it| rules.contains(it)), [false, true, false]);
     let mut check = || {
         assert_eq!(client.call(undeclared), "OK; nil; OK; []; OK");
         assert_colocated(client, "");
@@ -298,22 +307,16 @@ fn scripts_cannot_act_on_one_shard_of_a_distributed_database() {
         client.call(&format!("EVAL \"return redis.call({call})\" {keys}"))
     };
     for (db, call, keys) in [
-        (0, "'KEYS', '*'", "0"),
-        (0, "'KEYS', 'job:*'", "1 a"),
+        (0, "'RANDOMKEY'", "0"),
         (0, "'FLUSHDB'", "1 job:1"),
         (1, "'FLUSHALL'", "0"),
         (1, "'SWAPDB', 2, 3", "0"),
     ] {
         assert!(run(db, call, keys).starts_with("CROSSSLOT"), "{call}");
     }
-    for (call, keys, rule) in [
-        ("'SORT', 'ids', 'GET', 'name:*'", "1 ids", "--db 0"),
-        ("'GET', 'app:b'", "0", "--db 0"),
-        ("'GET', 'app:b'", "1 app:a", "--prefix app:"),
-    ] {
-        let reply = run(0, call, keys);
-        assert!(reply.contains(&format!("cluster-cli colocate {rule}")), "{call}: {reply}");
-    }
+    let reply = run(0, "'SORT', 'ids', 'GET', 'name:*'", "1 ids");
+    assert!(reply.contains("cluster-cli colocate --db 0"), "{reply}");
+    assert_eq!([run(0, "'KEYS', '*'", "0"), run(0, "'KEYS', 'job:*'", "1 a")], ["[job:1]"; 2]);
     assert_eq!(run(0, "'SORT', 'job:ids', 'GET', 'job:*'", "1 job:ids"), "[]");
     assert_eq!(run(0, "'KEYS', 'job:*'", "1 job:1"), "[job:1]");
     assert_eq!([run(1, "'DBSIZE'", "0"), run(1, "'FLUSHDB'", "0")], ["1", "OK"]);

@@ -27,6 +27,7 @@ mod settings;
 mod shards;
 mod slow_commands;
 mod transactions;
+mod undeclared;
 
 use std::net::SocketAddr;
 

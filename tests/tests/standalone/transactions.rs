@@ -323,9 +323,9 @@ fn a_key_of_another_type_does_not_end_a_blocked_xread() {
 fn errors_name_only_rules_that_allow_the_request() {
     let cluster = start(3, 1, &[]);
     let client = &mut connect(&cluster, 0);
-    let reply = client.call("EVAL \"return redis.call('MOVE', KEYS[1], 1)\" 2 a b");
+    let reply = client.call("EVAL \"return redis.call('FLUSHALL')\" 2 a b");
     assert!(reply.starts_with("CROSSSLOT") && !reply.contains("colocate"), "{reply}");
-    let script = "EVAL \"return redis.call('GET', 'app:2')\" 1 app:1";
+    let script = "EVAL \"return redis.call('SORT', 'app:1', 'GET', 'app:*')\" 1 app:1";
     let reply = client.call(&format!("MULTI; SET a 1; SET b 1; {script}; EXEC"));
     assert!(reply.contains("colocate --db 0"), "{reply}");
 }

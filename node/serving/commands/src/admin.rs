@@ -134,6 +134,7 @@ impl Server {
             sealed_slots: shard.sealed_slot_count(),
             cross_slot: self.gateway.refused_requests().counts(topology.colocation()),
             contended: self.gateway.contended.counts(topology.colocation()),
+            cross_slot_scripts: self.gateway.cross_slot_scripts.counts(topology.colocation()),
             large_copies: self.gateway.large_copies.counts(topology.colocation()),
             stuck_locks: self.service.lock_stats().stuck,
             ..health

@@ -51,6 +51,10 @@ pub trait Client: 'static {
 
     /// The request that its current commands belong to, if a gateway has forwarded them.
     fn forwarded_request(&self) -> Option<ForwardedRequest>;
+
+    /// A script of that request needs a transaction across shards. Its command or transaction has no
+    /// effect and no reply, and ends the request.
+    fn on_script_withdrawn(&self) {}
 }
 
 /// A client's command as the shard runs it.

@@ -18,7 +18,7 @@ use quoris_engine::{
 use quoris_resp::Writer;
 use quoris_topology::ShardId;
 use quoris_transactions::TransactionId;
-use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult, SendCall};
+use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult, SendRequest};
 use quoris_transactions::locks::Access;
 use quoris_transactions::participant::{Lock, Origin, Resolution, Step, StepReply};
 use quoris_types::{LogIndex, Term};
@@ -439,7 +439,7 @@ pub trait Transactions<C> {
         self: Rc<Self>,
         clients: Vec<Rc<C>>,
         job: CopyJob,
-        send_call: SendCall,
+        send_request: SendRequest,
     ) -> LocalBoxFuture<'static, Result<CopyResult, CopyError>>;
 }
 
@@ -496,6 +496,9 @@ pub trait Scripts<C> {
 
     /// Returns `None` between two scripts.
     fn running_script(&self) -> Option<RunningScript>;
+
+    /// Whether a long script of a transaction across shards waits for a shard.
+    fn has_waiting_script(&self) -> bool;
 
     /// Whether scripts may call commands with the `noscript` flag.
     fn allows_denied_script_commands(&self) -> bool;

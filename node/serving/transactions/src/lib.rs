@@ -11,6 +11,7 @@
 //! |---|---|---|---|
 //! | 1. Lock | all shards | no | Locks the keys, checks watched keys, and runs the reads. |
 //! | 1. Call | any shard, any number of times | no | Runs a command on a large value, or on a clone of it. |
+//! | 1. Extend | any shard, any number of times | no | Locks and reads the keys that a script has not declared. |
 //! | 2. Unlock | shards without a part | no | Validates the grant, and releases it. |
 //! | 2. Prepare | the other writers | yes | Validates the grant, and stores the part with its locks. |
 //! | 3. Decide | the home | yes | Validates the grant, and executes the part. **The commit point.** |
@@ -28,6 +29,10 @@
 //! waits for one shard after another in the order of their IDs, which cannot deadlock. Each attempt
 //! has a new ID.
 //!
+//! A script that meets an undeclared key extends its grant, or takes one on another shard. It never
+//! waits for a lock then, because that would be out of order. After a conflict, the next attempt starts
+//! with all keys seen so far. No lock is released before step 2, so this is still two-phase locking.
+//!
 //! An attempt that waits long for one shard releases its other grants, and asks for them again with
 //! new reads once that shard has answered. A slow shard thus delays no keys of the others.
 //!
@@ -36,7 +41,8 @@
 //! A part executes at the shard time of its grant, and neither expiry nor eviction removes a locked
 //! key. An exclusive lock thus postpones an expiry, which no other request can observe. Under a
 //! shared lock another reader could, so the validation fails and the next attempt locks all keys
-//! exclusively. Expiry therefore aborts a request at most once.
+//! exclusively. An extension keeps the time of its grant, so it fails if a key or field is due: others
+//! may have seen it expire. The next attempt locks that key from the start.
 //!
 //! # Recovery
 //!
@@ -66,7 +72,7 @@
 //! - An attempt prepares and decides only if it has all its grants and has lost no stream.
 //! - Once the decision is sent, only the home aborts, unless the transaction is separable.
 //! - No writer commits before the home has.
-//! - Shards are locked in the order of their IDs.
+//! - An attempt waits for the locks of shards in the order of their IDs.
 //! - A client has one request at a time, which gets one outcome.
 //!
 //! Assertions check what follows from one node's own state. The randomized test also checks what

@@ -284,6 +284,34 @@ impl LockTable {
         if matches!(state, State::Behind(_)) { Access::Queued } else { Access::Granted }
     }
 
+    /// Adds locks to those that a transaction holds, or returns false if it would have to wait.
+    ///
+    /// It passes the later requests that wait, which check the earlier tickets again before they get
+    /// their locks. An earlier request would not.
+    pub(crate) fn extend(&mut self, owner: Owner, locks: &LockSet) -> bool {
+        debug_assert!(self.is_holder(owner) && locks.ranges.is_empty(), "it has only keys");
+        let number = self.tickets[&owner].number;
+        let mut rivals = self.tickets.iter().filter(|(other, _)| **other != owner);
+        if rivals
+            .any(|(_, it)| (it.number < number || it.is_held()) && it.locks.conflicts_with(locks))
+        {
+            return false;
+        }
+        let held = &mut self.tickets.get_mut(&owner).expect("it is a holder").locks;
+        for (ids, added) in held.keys.iter_mut().zip(&locks.keys) {
+            match added[..] {
+                [] => {}
+                [id] => ids.insert(ids.partition_point(|it| *it < id), id),
+                _ => {
+                    ids.extend(added);
+                    #[expect(clippy::stable_sort_primitive, reason = "it merges the sorted runs")]
+                    ids.sort();
+                }
+            }
+        }
+        true
+    }
+
     pub(crate) fn release(&mut self, owner: Owner, now: Instant) {
         if self.tickets.remove(&owner).is_some() {
             self.reconsider(|blocker| blocker == owner, now);
@@ -435,6 +463,22 @@ mod tests {
         assert_eq!(table.resumed, []);
         table.release(Transaction(2), now);
         assert_eq!(table.resumed, [(Task(1), Granted)]);
+        table.check_invariants();
+    }
+
+    #[test]
+    fn an_extension_passes_only_later_requests_that_wait() {
+        let (mut table, now) = (LockTable::default(), Instant::now());
+        table.request(Transaction(1), locks("A"), now);
+        assert_eq!(table.request(Transaction(2), locks("AB"), now), Queued);
+        table.request(Transaction(3), locks("c"), now);
+        table.request(Transaction(4), locks("d"), now);
+        assert_eq!(table.request(Transaction(5), locks("DE"), now), Queued);
+        for (keys, is_granted) in [("b", false), ("D", false), ("Cd", true), ("E", true)] {
+            assert_eq!(table.extend(Transaction(3), &locks(keys)), is_granted, "{keys}");
+        }
+        table.release(Transaction(4), now);
+        assert_eq!(table.resumed, []);
         table.check_invariants();
     }
 

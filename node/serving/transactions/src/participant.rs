@@ -72,12 +72,13 @@ pub trait Replica {
 
     /// Checks that the shard serves the keys and that no watched key has changed, and runs the
     /// reads. Unless `follows_barrier` is set, returns `None` if a proposal in flight or the current
-    /// time could change a key.
+    /// time could change a key. An [extension](Kind::Extend) fails if a key or field is due.
     fn read(
         &self,
         from: (Origin, TransactionId),
         lock: &Lock,
         locks: &LockSet,
+        is_extension: bool,
         follows_barrier: bool,
     ) -> Checked<Option<Reading>>;
 
@@ -164,6 +165,7 @@ impl Transaction {
 /// A step that continues once an entry has been applied.
 enum Pending {
     Grant,
+    Extension(Box<Lock>),
     Unlocked,
     Part(UnloggedPart),
     Outcome,
@@ -235,10 +237,17 @@ impl Participant {
         let unlogged = |part, is_home| UnloggedPart { part, is_home, received_at: now };
         let result = match (step.kind, refusal) {
             (
-                Some(Kind::Lock(_) | Kind::Call(_) | Kind::Prepare(_) | Kind::Decide(_)),
+                Some(
+                    Kind::Lock(_)
+                    | Kind::Extend(_)
+                    | Kind::Call(_)
+                    | Kind::Prepare(_)
+                    | Kind::Decide(_),
+                ),
                 Some(it),
             ) => Err(it),
             (Some(Kind::Lock(lock)), _) => self.lock(origin, id, lock, replica, now),
+            (Some(Kind::Extend(lock)), _) => self.extend(origin, id, lock, replica),
             (Some(Kind::Call(call)), _) => self.call(origin, id, call, replica),
             (Some(Kind::Unlock(_)), _) => self.unlock(origin, id, replica, now),
             (Some(Kind::Prepare(part)), _) => {
@@ -313,7 +322,13 @@ impl Participant {
             return Ok(());
         };
         debug_assert!(!self.locks.has_conflicting_holder(owner), "a grant excludes others");
-        match replica.read((*origin, id), lock, locks, follows_barrier)? {
+        match replica.read(
+            (*origin, id),
+            lock,
+            locks,
+            /* is_extension */ false,
+            follows_barrier,
+        )? {
             None => self.open.pending.push((*origin, id, Pending::Grant)),
             Some(Reading { replies, time_ms, valid_until_ms }) => {
                 let clones = Clones::default();
@@ -323,6 +338,56 @@ impl Participant {
                 self.outputs.push_back(Output::Reply(*origin, id, granted));
             }
         }
+        Ok(())
+    }
+
+    fn extend(
+        &mut self,
+        origin: Origin,
+        id: TransactionId,
+        lock: Lock,
+        replica: &impl Replica,
+    ) -> Checked {
+        self.validate(id, replica)?;
+        if !self.locks.extend(Owner::Transaction(id), &replica.lock_set(&lock.keys)) {
+            return Err(reply(Status::Conflict));
+        }
+        let held = &mut self.transactions.get_mut(&id).expect("it has a grant").lock.keys;
+        let mut keys = Vec::from(std::mem::take(held));
+        keys.extend_from_slice(&lock.keys);
+        *held = keys.into();
+        self.read_extension(origin, id, lock, /* follows_barrier */ false, replica)
+    }
+
+    fn read_extension(
+        &mut self,
+        origin: Origin,
+        id: TransactionId,
+        lock: Lock,
+        follows_barrier: bool,
+        replica: &impl Replica,
+    ) -> Checked {
+        let (time_ms, locks) = (self.validate(id, replica)?, replica.lock_set(&lock.keys));
+        let read = replica.read(
+            (origin, id),
+            &lock,
+            &locks,
+            /* is_extension */ true,
+            follows_barrier,
+        );
+        let Some(reading) = read? else {
+            self.open.pending.push((origin, id, Pending::Extension(Box::new(lock))));
+            return Ok(());
+        };
+        let Some(Transaction {
+            state: State::Granted { valid_until_ms, .. }, is_new_grant, ..
+        }) = self.transactions.get_mut(&id)
+        else {
+            unreachable!("it has a grant");
+        };
+        (*valid_until_ms, *is_new_grant) = (reading.valid_until_ms.min(*valid_until_ms), true);
+        let granted = StepReply { data: Some(reading.replies), time_ms, ..reply(Status::Granted) };
+        self.outputs.push_back(Output::Reply(origin, id, granted));
         Ok(())
     }
 
@@ -460,6 +525,10 @@ impl Participant {
         for (origin, id, pending) in entry.pending {
             let answer = match pending {
                 Pending::Grant => self.grant(id, /* follows_barrier */ true, replica).err(),
+                Pending::Extension(lock) => {
+                    self.read_extension(origin, id, *lock, /* follows_barrier */ true, replica)
+                        .err()
+                }
                 Pending::Part(part) => {
                     self.open.causal_time_ms = self.open.causal_time_ms.max(entry.causal_time_ms);
                     self.log_part(id, part, replica, now).err()

@@ -137,6 +137,7 @@ impl Replica for State {
         (_, id): (Origin, TransactionId),
         lock: &Lock,
         locks: &LockSet,
+        _is_extension: bool,
         follows_barrier: bool,
     ) -> Checked<Option<Reading>> {
         if !self.writes_in_flight.is_empty() && !follows_barrier {

@@ -55,6 +55,8 @@ pub struct NodeHealth {
     pub cross_slot: Vec<CrossSlotCount>,
     /// The requests across shards that have waited for the locks of another one.
     pub contended: Vec<CrossSlotCount>,
+    /// The scripts that have run as transactions across shards, or would have on several shards.
+    pub cross_slot_scripts: Vec<CrossSlotCount>,
     /// The requests that have copied more than 1 MiB to the gateway.
     pub large_copies: Vec<CrossSlotCount>,
     pub stuck_locks: Vec<StuckLock>,

@@ -205,6 +205,12 @@ impl Topology {
         owned.map(|(range, _)| range).collect()
     }
 
+    /// Like [`Topology::slots_of`], as the first and the last slot of each range.
+    pub fn slot_bounds(&self, shard: ShardId) -> Vec<u32> {
+        let bounds = self.slots_of(shard).into_iter().flat_map(|it| [it.start(), it.end()]);
+        bounds.map(|slot| slot.number().into()).collect()
+    }
+
     pub fn assigned_slot_count(&self) -> u16 {
         self.slots.assigned_count()
     }

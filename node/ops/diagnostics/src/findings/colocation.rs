@@ -10,12 +10,22 @@ use crate::{status::ClusterStatus, table::pluralize};
 /// Only this many of the most frequent prefixes are reported.
 const FINDINGS_MAX: usize = 8;
 
-/// Keys count as hot once this many requests have waited for them.
-const CONTENDED_REQUESTS_MIN: u64 = 10_000;
+/// Requests that are only slower across shards are reported once there have been this many.
+const FREQUENT_REQUESTS_MIN: u64 = 10_000;
 
 /// Sums the cross-slot requests that the nodes have reported, the most frequent first.
 pub fn cross_slot_requests(status: &ClusterStatus) -> Vec<CrossSlotCount> {
     sum(status, |health| &health.cross_slot)
+}
+
+/// Like [`cross_slot_requests`], for the frequent scripts that need transactions on several shards.
+pub fn cross_slot_scripts(status: &ClusterStatus) -> Vec<CrossSlotCount> {
+    frequent(sum(status, |health| &health.cross_slot_scripts))
+}
+
+fn frequent(mut counts: Vec<CrossSlotCount>) -> Vec<CrossSlotCount> {
+    counts.retain(|it| it.requests >= FREQUENT_REQUESTS_MIN);
+    counts
 }
 
 fn sum(
@@ -66,12 +76,12 @@ pub(super) fn check(status: &ClusterStatus) -> Vec<Finding> {
         );
         finding.with_fix(format_args!("colocate --{scope} --node {}", node.address))
     }));
-    let hot = sum(status, |it| &it.contended)
-        .into_iter()
-        .filter(|it| it.requests >= CONTENDED_REQUESTS_MIN);
+    let hot = frequent(sum(status, |it| &it.contended)).into_iter();
+    let scripts = cross_slot_scripts(status).into_iter().filter(|_| status.view.shards.len() > 1);
     let large =
         sum(status, |it| &it.large_copies).into_iter().map(|it| (it, "copied more than 1 MiB"));
     let costly = hot.map(|it| (it, "waited for locked keys")).chain(large);
+    let costly = scripts.map(|it| (it, "ran scripts")).chain(costly);
     findings.extend(costly.take(FINDINGS_MAX).map(|(count, cost)| {
         let (requests, scope, command) =
             (pluralize(count.requests, "request"), count.scope, count.command.to_uppercase());

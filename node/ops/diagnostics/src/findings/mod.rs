@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 pub use self::audit::audit;
-pub use self::colocation::cross_slot_requests;
+pub use self::colocation::{cross_slot_requests, cross_slot_scripts};
 pub use self::jobs::diagnose_migrations;
 pub use self::nodes::check_shard_time_ahead;
 use crate::{health::GroupStatus, status::ClusterStatus};

@@ -142,6 +142,7 @@ fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result
     cx.gateway.stats.reset();
     cx.gateway.refused_requests().reset();
     cx.gateway.contended.reset();
+    cx.gateway.cross_slot_scripts.reset();
     cx.gateway.large_copies.reset();
     cx.gateway.instruments.slots.reset();
     cx.server.defrag.keys_moved.set(0);

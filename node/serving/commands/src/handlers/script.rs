@@ -44,17 +44,23 @@ const UNKILLABLE: CommandError = CommandError::fixed(
 );
 
 fn kill(cx: &NodeCx<'_>, is_function: bool) -> Result<Outcome> {
-    let service = &cx.server.service;
-    let running = service.running_script().ok_or(NOT_BUSY)?;
-    if running.is_function != is_function {
+    let running = cx.server.service.running_script();
+    if let Some(running) = running.filter(|it| it.is_function != is_function) {
         return Err(node_error::busy(running.is_function));
     }
     cx.defer(async move |cx| {
-        cx.server.service.kill_script(running).await.map_err(|error| match error {
-            StopScriptError::NotRunning => NOT_BUSY,
-            StopScriptError::OnlyCopy => UNKILLABLE,
-        })?;
-        cx.reply(|reply| reply.simple("OK"))
+        let service = &cx.server.service;
+        let result = match running {
+            Some(running) => service.kill_script(running).await,
+            None => Err(StopScriptError::NotRunning),
+        };
+        match result {
+            Err(StopScriptError::OnlyCopy) => Err(UNKILLABLE),
+            Err(StopScriptError::NotRunning) if !service.kill_waiting_script(is_function) => {
+                Err(NOT_BUSY)
+            }
+            _ => cx.reply(|reply| reply.simple("OK")),
+        }
     })
 }
 

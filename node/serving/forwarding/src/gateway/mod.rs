@@ -18,7 +18,7 @@ use quoris_transactions::coordinator::{self, Coordinator};
 use tokio::time::Instant;
 
 pub use self::client::{Client, Environment, Route, Status, Target};
-pub use self::split::{ShardMerge, Split};
+pub use self::split::{Next, ShardMerge, Split};
 pub use self::unit::{Effect, Failure, ForwardedTransaction, Part, UnitKind, Watch};
 use crate::channel::{Link, Sender};
 use crate::{ClientId, StreamError};
@@ -366,6 +366,23 @@ impl Forwarder {
     /// The caller must [poll](Coordinator::poll) it.
     pub fn coordinator(&mut self) -> &mut Coordinator {
         &mut self.coordinator
+    }
+
+    /// See [`Coordinator::on_job_step`].
+    pub fn on_job_step(
+        &mut self,
+        id: TransactionId,
+        step: coordinator::JobStep,
+        topology: &quoris_topology::Topology,
+        now: Instant,
+    ) -> tokio::sync::oneshot::Receiver<quoris_engine::transactions::ShardResponse> {
+        let connected: Vec<_> = self.confirmed_streams().map(|it| it.shard).collect();
+        self.coordinator.on_job_step(
+            id,
+            step,
+            coordinator::Routes { topology, connected: &connected },
+            now,
+        )
     }
 
     pub fn transaction_stats(&self) -> coordinator::Stats {

@@ -17,14 +17,14 @@ use quoris_topology::{ShardId, Topology};
 
 use super::Target;
 
-pub(super) struct Part {
-    pub(super) target: Target,
+pub struct Part {
+    pub target: Target,
     /// `None` if it is the whole command.
     pub(super) command: Option<Vec<u8>>,
 }
 
 /// The next step of a split command.
-pub(super) enum Next {
+pub enum Next {
     Parts(Vec<Part>),
     /// The reply to the whole command.
     Done(Vec<u8>),
@@ -160,7 +160,7 @@ impl Split {
     }
 
     /// Chooses the next round of the command `args` in database `db`.
-    pub(super) fn next(&mut self, args: &Args<'_>, db: u16, topology: &Topology) -> Next {
+    pub fn next(&mut self, args: &Args<'_>, db: u16, topology: &Topology) -> Next {
         if self.is_final {
             return Next::Done(self.final_reply(db, topology));
         }
@@ -224,7 +224,7 @@ impl Split {
     }
 
     /// Records a shard's reply, unless its part has been discarded.
-    pub(super) fn on_reply(&mut self, shard: ShardId, reply: &[u8]) {
+    pub fn on_reply(&mut self, shard: ShardId, reply: &[u8]) {
         let is_error = matches!(reply, [b'-' | b'!', ..]);
         if self.is_final || is_error && self.skip(shard) {
             return;

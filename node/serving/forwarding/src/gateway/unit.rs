@@ -19,6 +19,8 @@ pub(super) struct Unit {
     pub(super) kind: UnitKind,
     /// It is part of the latest request.
     pub(super) is_sent: bool,
+    /// A leader has returned it, because a script needs keys of other slots.
+    pub(super) needs_transaction: bool,
 }
 
 impl Unit {

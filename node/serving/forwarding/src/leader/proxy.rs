@@ -26,6 +26,7 @@ pub enum Assumption {
 
 /// Represents a client of some gateway on the leader.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Proxy {
     client: ClientId,
     request: Option<ForwardedRequest>,
@@ -40,6 +41,7 @@ pub struct Proxy {
     is_reported_blocked: bool,
     has_published: bool,
     is_locked: bool,
+    needs_transaction: bool,
     /// The number of its commands and transactions that the shard has rejected.
     rejected_count: usize,
     /// Invalidations that must follow its response, which may contain the stale values.
@@ -140,6 +142,15 @@ impl Proxy {
         self.is_locked = true;
     }
 
+    /// Records that the request ends at a unit that must run as a transaction across shards.
+    pub fn on_script_withdrawn(&mut self) {
+        self.needs_transaction = true;
+    }
+
+    pub fn needs_transaction(&self) -> bool {
+        self.needs_transaction
+    }
+
     /// Records that the request publishes a message through the log.
     pub fn on_publish(&mut self) {
         self.has_published = true;
@@ -190,7 +201,8 @@ impl Proxy {
     #[inline]
     pub fn respond(&mut self, stream: &mut Stream, replies: Bytes, log_index: u64) {
         debug_assert!(self.request.is_some(), "a request gets one response");
-        let response = wire::Response { replies, log_index, is_locked: self.is_locked };
+        let Proxy { is_locked, needs_transaction, .. } = *self;
+        let response = wire::Response { replies, log_index, is_locked, needs_transaction };
         stream.send(self.client, Body::Response(response));
         for invalidation in std::mem::replace(self, Proxy::new(self.client)).invalidations {
             stream.push(self.client, Body::Invalidation(invalidation));

@@ -55,7 +55,11 @@ impl Runner<'_> {
                 UnitKind::Watch
             }
             // A script across shards runs on its gateway, which need not be a leader.
-            _ if self.state.is_running_script && entry.has_role(ScriptRole::Kills) => return None,
+            _ if entry.has_role(ScriptRole::Kills)
+                && (self.state.is_running_script || self.gateway.service.has_waiting_script()) =>
+            {
+                return None;
+            }
             _ if entry.runs_on_leader() => UnitKind::Node,
             _ if entry.command.spec.group == Group::PubSub => return self.wait_for_subscriptions(),
             _ => return self.wait_for_own_writes(entry),

@@ -30,6 +30,11 @@ async fn abandonment(session: &Session) {
     }
 }
 
+/// Whether the proxy's script needs a transaction across shards.
+fn is_withdrawn(session: &Session) -> bool {
+    session.proxy().is_some_and(|proxy| proxy.state.borrow().needs_transaction())
+}
+
 impl Runner<'_> {
     /// Runs a read-only script.
     pub(super) fn run_script(
@@ -85,7 +90,7 @@ impl Runner<'_> {
             runner.timer = CommandTimer::new(&gateway.stats, &gateway.instruments, Instant::now());
             read(&mut runner, &mut reply);
             runner.timer.flush();
-            reply
+            if is_withdrawn(&session) { Vec::new() } else { reply }
         };
         self.timer.flush();
         let result = Rc::clone(&self.gateway.service).run_on_fiber(Box::new(body));
@@ -93,6 +98,10 @@ impl Runner<'_> {
             CommandTimer::new(&self.gateway.stats, &self.gateway.instruments, Instant::now());
         let rest = match result {
             Ok(FiberResult::Yielded(rest)) => rest,
+            // This ends the request.
+            Ok(FiberResult::Done(_)) if is_withdrawn(self.session) => {
+                return StepResult::ParkAndRetry(ConnectionState::Ready);
+            }
             Ok(FiberResult::Done(reply)) => {
                 Writer::new(output, self.session.options.protocol.get()).raw(&reply);
                 return StepResult::Next;

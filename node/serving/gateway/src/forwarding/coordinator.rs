@@ -6,10 +6,15 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+use quoris_engine::Args;
+use quoris_engine::spec::Group;
+use quoris_engine::transactions::{ShardRequest, ShardResponse};
+use quoris_forwarding::gateway::{Next, Split};
 use quoris_resp::encoded::is_error;
 use quoris_resp::split_reply;
-use quoris_shard_api::UnblockReason;
-use quoris_transactions::coordinator::{Limits, Outcome, Output, Request};
+use quoris_shard_api::{UnblockReason, parse_spans};
+use quoris_transactions::coordinator::{JobStep, Limits, Outcome, Output, Request, SendRequest};
+use quoris_transactions::{ClientId, TransactionId};
 use tokio::time::{Instant, sleep_until};
 
 use super::client::{advance, record_write};
@@ -57,10 +62,12 @@ fn handle(gateway: &Rc<Gateway>, output: Output) -> Option<()> {
             // A client that disconnects cancels its request.
             let sessions = job.units.iter().map(|unit| gateway.clients.get(unit.client));
             let sessions = sessions.collect::<Option<_>>()?;
-            let forwarder = Rc::clone(&gateway.forwarder);
-            let send_call =
-                move |call| forwarder.borrow_mut().coordinator().call(id, call, Instant::now());
-            let run = Rc::clone(&gateway.service).run_on_copies(sessions, job, Box::new(send_call));
+            let sender = Rc::downgrade(gateway);
+            let send: SendRequest = Box::new(move |client, request| {
+                let gateway = sender.upgrade();
+                Box::pin(async move { serve_job(&*gateway?, id, client, request).await })
+            });
+            let run = Rc::clone(&gateway.service).run_on_copies(sessions, job, send);
             let forwarder = Rc::clone(&gateway.forwarder);
             gateway.tasks.spawn_later(async move {
                 let result = run.await;
@@ -90,6 +97,41 @@ fn handle(gateway: &Rc<Gateway>, output: Output) -> Option<()> {
     Some(())
 }
 
+/// Carries out a request of a job. Returns `None` if its attempt has ended.
+async fn serve_job(
+    gateway: &Gateway,
+    id: TransactionId,
+    client: ClientId,
+    request: ShardRequest,
+) -> Option<ShardResponse> {
+    let start = |step| {
+        gateway.forwarder.borrow_mut().on_job_step(
+            id,
+            step,
+            &gateway.cluster.view.topology(),
+            Instant::now(),
+        )
+    };
+    let (db, merge, command) = match request {
+        ShardRequest::Call(call) => return start(JobStep::Call(call)).await.ok(),
+        ShardRequest::Lock(keys) => return start(JobStep::Lock(client, keys)).await.ok(),
+        ShardRequest::ReadDatabase { db, merge, command } => (db, merge, command),
+    };
+    let spans = parse_spans(&command);
+    let args = Args::new(&command, &spans);
+    let mut split = Split::by_slot(merge, args.try_get(1), 0);
+    loop {
+        let next = split.next(&args, db, &gateway.cluster.view.topology());
+        let shard = match next {
+            Next::Parts(parts) => parts[0].target.shard,
+            Next::Done(reply) => return Some(ShardResponse { reply, keys: Vec::new() }),
+            Next::Unassigned => return None,
+        };
+        let step = JobStep::ReadDatabase { client, shard, db, command: command.clone() };
+        split.on_reply(shard, &start(step).await.ok()?.reply);
+    }
+}
+
 /// Counts and monitors the commands as the client has sent them. The leaders see only their parts.
 fn record(gateway: &Gateway, session: &Session, request: &Request, outcome: &Outcome) {
     match outcome {
@@ -105,27 +147,30 @@ fn record(gateway: &Gateway, session: &Session, request: &Request, outcome: &Out
         Outcome::Blocked(_) => {}
         _ => return,
     }
-    let mut name = "";
+    let (mut name, mut script_count) = ("", 0);
     for (db, args) in request.commands() {
         let Some(entry) = gateway.registry.find(&args) else { continue };
         if entry.multi_role != MultiRole::Exec {
             name = entry.command.spec.name;
         }
+        script_count += u64::from(entry.command.spec.group == Group::Scripting);
         if !request.options.has_blocked {
             gateway.stats.record_calls(entry.command_index, 1, Duration::ZERO);
             let executed = ExecutedCommand { session, entry, args, db, duration: None };
             gateway.instruments.record_command(&executed, Source::Client);
         }
     }
-    if request.has_waited && !request.options.is_divisible
-        || request.copied_bytes > LARGE_COPY_BYTES
-    {
+    let costs = [
+        (&gateway.large_copies, u64::from(request.copied_bytes > LARGE_COPY_BYTES)),
+        (&gateway.cross_slot_scripts, if request.spans_shards() { script_count } else { 0 }),
+        (&gateway.contended, u64::from(request.has_waited && !request.options.is_divisible)),
+    ];
+    if let Some((stats, count)) = costs.into_iter().find(|(_, count)| *count > 0) {
         let topology = gateway.cluster.view.topology();
         let mut keys = KeySet::new(topology.colocation());
         for (db, key) in request.key_names() {
             keys.add(db, key);
         }
-        let is_copy = request.copied_bytes > LARGE_COPY_BYTES;
-        (if is_copy { &gateway.large_copies } else { &gateway.contended }).record(&keys, 0, name);
+        stats.add(&keys, 0, name, count);
     }
 }

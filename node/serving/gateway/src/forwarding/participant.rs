@@ -45,7 +45,7 @@ pub(super) fn on_step(
         return stream.borrow_mut().close();
     }
     let checked = match &mut step.kind {
-        Some(Kind::Lock(lock)) => check_lock(gateway, stream, proxies, lock),
+        Some(Kind::Lock(lock) | Kind::Extend(lock)) => check_lock(gateway, stream, proxies, lock),
         Some(Kind::Prepare(part) | Kind::Decide(part)) => {
             observe(gateway, &part.commands, /* reports_misses */ false);
             check_part(gateway)

@@ -71,6 +71,10 @@ impl Client for Session {
     fn forwarded_request(&self) -> Option<ForwardedRequest> {
         self.proxy()?.state.borrow().request()
     }
+
+    fn on_script_withdrawn(&self) {
+        self.proxy().inspect(|proxy| proxy.state.borrow_mut().on_script_withdrawn());
+    }
 }
 
 impl Frontend for Gateway {

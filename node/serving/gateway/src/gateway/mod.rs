@@ -78,6 +78,8 @@ pub struct Gateway {
     pub(crate) refused_requests: (Cell<u32>, CrossSlotStats),
     /// The requests across shards that have waited for another one.
     pub contended: CrossSlotStats,
+    /// The scripts that run as transactions across shards, or would on several shards.
+    pub cross_slot_scripts: CrossSlotStats,
     /// The requests that have copied large values.
     pub large_copies: CrossSlotStats,
     /// On the leader, the streams of gateways by session.
@@ -260,6 +262,7 @@ impl Gateway {
                 leader_changed: Notify::new(),
                 refused_requests: Default::default(),
                 contended: CrossSlotStats::default(),
+                cross_slot_scripts: CrossSlotStats::default(),
                 large_copies: CrossSlotStats::default(),
                 inbound_streams: RefCell::default(),
                 config,

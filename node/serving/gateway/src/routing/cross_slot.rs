@@ -70,12 +70,23 @@ type Count = (u64, &'static str);
 impl CrossSlotStats {
     /// Counts a request of a client in database `db`, and returns the rule that would allow it.
     pub(crate) fn record(&self, keys: &KeySet<'_>, db: u16, command: &'static str) -> Scope {
+        self.add(keys, db, command, 1)
+    }
+
+    /// Like [`CrossSlotStats::record`], for several `requests`.
+    pub(crate) fn add(
+        &self,
+        keys: &KeySet<'_>,
+        db: u16,
+        command: &'static str,
+        requests: u64,
+    ) -> Scope {
         let (mut counts, db) = (self.0.borrow_mut(), keys.first.map_or(db, |(_, db)| db));
         let has_room =
             |it: &Scope| counts.len() < PREFIXES_MAX || counts.contains_key(&(db, it.clone()));
         let scope = keys.namespace().filter(has_room).unwrap_or(Scope::Database(db));
         let count = counts.entry((db, scope.clone())).or_default();
-        *count = (count.0 + 1, command);
+        *count = (count.0 + requests, command);
         scope
     }
 

@@ -58,6 +58,7 @@ impl<F: Frontend> Service<F> {
             replies.next_client(|_| (stored, stored_start) = (ranges.next().unwrap_or_default(), 0))
         {
             let (call, executed) = (replies.next_call(client), items.next().expect("it has run"));
+            let Some(executed) = executed else { continue };
             replies.begin_call(client, effect_count);
             // The replies of a client that was evicted have been discarded.
             let reply = stored.get(stored_start..executed.reply_end).unwrap_or_default();

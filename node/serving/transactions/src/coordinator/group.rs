@@ -34,9 +34,9 @@ impl Group {
             let all: BTreeSet<_> = self.shards.iter().chain(&request.shards).copied().collect();
             self.shards = all.into_iter().collect();
         }
-        self.key_count += request.keys.len();
+        self.key_count += request.keys.len() + request.undeclared.len();
         self.bytes += request.size_bytes();
-        for key in request.keys.iter().take_while(|_| request.class == Class::Dependent) {
+        for key in request.all_keys().take_while(|_| request.class == Class::Dependent) {
             let is_copied = request.copied.contains(&key.id);
             (if is_copied { &mut self.copied } else { &mut self.not_copied }).insert(key.id);
             self.written.extend((key.mode == Mode::Exclusive).then_some(NameHash::of_lock(key.id)));
@@ -73,7 +73,7 @@ impl Group {
 
     /// All commands of a key must run in one place.
     fn copies_same_keys(&self, request: &Request) -> bool {
-        request.keys.iter().all(|key| {
+        request.all_keys().all(|key| {
             let is_copied = request.copied.contains(&key.id);
             !(if is_copied { &self.not_copied } else { &self.copied }).contains(&key.id)
         })

@@ -13,12 +13,13 @@ mod request;
 mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_engine::CommandError;
-use quoris_engine::transactions::RemoteCall;
+use quoris_engine::transactions::{ShardRequest, ShardResponse};
 use quoris_proto::forwarding::step::Kind;
 use quoris_proto::forwarding::{Step, StepReply, Unit};
 use quoris_resp::encoded::is_null;
@@ -27,6 +28,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::attempt::{Attempt, Failure, Phase, SMALL_BYTES_MAX};
+pub use self::attempt::{JobStep, Routes};
 use self::group::Group;
 pub use self::plan::{CopyError, CopyJob, CopyResult, CopyUnit};
 pub use self::request::{Options, Refusal, Request};
@@ -40,8 +42,9 @@ const RUNNING_MAX: usize = 32;
 /// Only this many of the oldest waiting requests keep later ones from overtaking them.
 const PROTECTED_MAX: usize = 16;
 
-/// [`Coordinator::call`] for one job.
-pub type SendCall = Box<dyn Fn(RemoteCall) -> oneshot::Receiver<Bytes>>;
+/// Carries out a request of a job for one of its clients, with [`Coordinator::on_job_step`].
+pub type SendRequest =
+    Box<dyn Fn(ClientId, ShardRequest) -> Pin<Box<dyn Future<Output = Option<ShardResponse>>>>>;
 
 /// The current configuration and memory of the gateway.
 #[derive(Clone, Copy, Debug)]
@@ -153,7 +156,8 @@ impl Coordinator {
     /// Queues a request. `shards` is [`Request::find_shards`], and each must have a stream. A client
     /// has one request at a time.
     pub fn submit(&mut self, mut request: Request, shards: Vec<ShardId>, now: Instant) {
-        request.complete(shards, now);
+        request.submitted_at = Some(now);
+        request.complete(shards);
         self.waiters.on_submit(&request, &mut self.outputs);
         match request.size_bytes() {
             bytes if bytes > BYTES_MAX => self.finish(request, Outcome::TooLarge),
@@ -196,16 +200,17 @@ impl Coordinator {
         self.update(id, |attempt| attempt.on_reply(shard, reply, now));
     }
 
-    /// Sends a call of the job of an [`Output::Compute`], which has one at a time. The channel closes
+    /// Starts a step of the job of an [`Output::Compute`], which has one at a time. The channel closes
     /// without a response if the attempt ends.
-    pub fn call(
+    pub fn on_job_step(
         &mut self,
         id: TransactionId,
-        call: RemoteCall,
+        step: JobStep,
+        routes: Routes<'_>,
         now: Instant,
-    ) -> oneshot::Receiver<Bytes> {
+    ) -> oneshot::Receiver<ShardResponse> {
         let (sender, receiver) = oneshot::channel();
-        self.update(id, |attempt| attempt.call(call, sender, now));
+        self.update(id, |attempt| attempt.on_job_step(step, sender, routes, now));
         receiver
     }
 
@@ -384,6 +389,7 @@ impl Coordinator {
 
     fn conclude(&mut self, mut attempt: Attempt) {
         let requests = std::mem::take(&mut attempt.requests);
+        let computing_time = attempt.computing_time();
         match attempt.phase {
             Phase::Failed(failure) => {
                 let Stats { conflicts, aborted, .. } = &mut self.stats;
@@ -395,7 +401,15 @@ impl Coordinator {
                     });
                 }
                 let was_merged = requests.len() > 1;
+                // A long script would otherwise time out whenever it has to start again.
+                let computing_time = computing_time.filter(|_| failure.is_progress());
                 for mut request in requests.into_iter().rev() {
+                    if let Some(submitted_at) = &mut request.submitted_at {
+                        *submitted_at += computing_time.unwrap_or_default();
+                    }
+                    if !request.copied.is_empty() || !request.undeclared.is_empty() {
+                        request.complete(request.find_shards());
+                    }
                     let lost = attempt.lost_shards.iter().find(|it| request.shards.contains(it));
                     match (after_failure(&mut request, &failure, was_merged), lost) {
                         (Some(outcome), _) => self.finish(request, outcome),
@@ -467,10 +481,12 @@ impl Coordinator {
 
 /// Returns the outcome of a request whose attempt has failed, or prepares it for another one.
 fn after_failure(request: &mut Request, failure: &Failure, was_merged: bool) -> Option<Outcome> {
+    let is_too_large = request.size_bytes() > BYTES_MAX;
     let (retry, has_copies) = (&mut request.retry, !request.copied.is_empty());
     let Options { client, is_divisible, .. } = request.options;
     match failure {
         _ if request.is_canceled => return Some(Outcome::Returned),
+        _ if is_too_large => return Some(Outcome::TooLarge),
         Failure::Declined if is_divisible && has_copies => return Some(Outcome::Returned),
         Failure::Stopped(stopped, unit, error) if *stopped == client => {
             return Some(request.rejection(*unit, error));
@@ -479,8 +495,11 @@ fn after_failure(request: &mut Request, failure: &Failure, was_merged: bool) -> 
             retry.is_large |= keys.iter().map(|(_, bytes)| bytes).sum::<usize>() > SMALL_BYTES_MAX;
             request.whole_copies.extend(keys.iter().map(|(id, _)| id));
         }
-        Failure::Canceled | Failure::Declined | Failure::Stopped(..) | Failure::NeedsCopies(..) => {
-        }
+        Failure::Canceled
+        | Failure::Declined
+        | Failure::Stopped(..)
+        | Failure::NeedsCopies(..)
+        | Failure::NeedsKeys => {}
         Failure::WatchFailed(clients) if clients.contains(&client) => {
             return Some(Outcome::WatchFailed);
         }

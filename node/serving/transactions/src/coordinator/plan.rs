@@ -11,7 +11,7 @@ use quoris_engine::CommandError;
 use quoris_engine::commands::{copies, streams};
 use quoris_engine::error::WRONG_TYPE;
 use quoris_engine::spec::{FindKeys, Group};
-use quoris_engine::transactions::{Change, CommandList, CopiedKey};
+use quoris_engine::transactions::{Change, CommandList, CopiedKey, Fallback};
 use quoris_resp::encoded::{body, bulk, elements, integer, is_error, is_null};
 use quoris_resp::{Protocol, Writer, encode_command, split_reply};
 use quoris_topology::ShardId;
@@ -26,7 +26,7 @@ use crate::locks::{LockId, LockSet, LockedKey, Mode};
 const SHORT_REPLY_BYTES: usize = 16;
 
 /// A value with more bytes of memory stays on its shard, unless a command needs all of it.
-const COPY_BYTES_MAX: &[u8] = b"16384";
+pub(super) const COPY_BYTES_MAX: &[u8] = b"16384";
 
 /// Commands that the caller must run in a [`Scratch`](quoris_engine::transactions::Scratch).
 pub struct CopyJob {
@@ -46,8 +46,8 @@ pub struct CopyUnit {
     pub index: usize,
     /// A [`CommandList`].
     pub commands: Vec<u8>,
-    /// Its client can also send it separately, to a shard that has more than the declared keys.
-    pub may_decline: bool,
+    /// Whether its client can also send it separately.
+    pub fallback: Fallback,
 }
 
 /// Why a [`CopyJob`] has no result.
@@ -112,10 +112,17 @@ pub(super) struct ShardPlan {
     pub(super) growth_bytes: i64,
 }
 
+impl ShardPlan {
+    pub(super) fn new(id: ShardId) -> Self {
+        let (keys, reads, part) = Default::default();
+        ShardPlan { id, keys, reads, part, is_writer: false, growth_bytes: 0 }
+    }
+}
+
 /// Where a key of the [`CopyJob`] belongs.
 pub(super) struct CopyOrigin {
-    shard: usize,
-    db: u16,
+    pub(super) shard: usize,
+    pub(super) db: u16,
     pub(super) id: LockId,
     /// Zero unless its value has stayed there.
     pub(super) remote_bytes: usize,
@@ -140,7 +147,7 @@ pub(super) enum Unmet {
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Plan {
-    /// In the order of their IDs.
+    /// In the order of their IDs, followed by those that scripts have added.
     pub(super) shards: Vec<ShardPlan>,
     pub(super) locks: LockSet,
     pub(super) home: Option<usize>,
@@ -162,16 +169,15 @@ pub(super) struct Plan {
 impl Plan {
     /// Computes the keys and the reads. With `is_exclusive`, no lock is shared.
     pub(super) fn new(requests: &[Request], shards: &[ShardId], is_exclusive: bool) -> Self {
-        let new_shard = |id: &ShardId| {
-            let (keys, reads, part) = Default::default();
-            ShardPlan { id: *id, keys, reads, part, is_writer: false, growth_bytes: 0 }
-        };
         let locks = match requests {
             [request] => request.locks.clone(),
             _ => requests.iter().flat_map(Request::key_locks).collect(),
         };
-        let mut plan =
-            Plan { shards: shards.iter().map(new_shard).collect(), locks, ..Plan::default() };
+        let mut plan = Plan {
+            shards: shards.iter().copied().map(ShardPlan::new).collect(),
+            locks,
+            ..Plan::default()
+        };
         let whole: BTreeSet<_> = requests.iter().flat_map(|it| &it.whole_copies).collect();
         let has_calls = requests[0].options.cluster_version >= SHARDING;
         for ((db, name), key) in copied_keys(requests) {
@@ -183,6 +189,9 @@ impl Plan {
             });
             let load = [copies::LOAD.spec.name.as_bytes(), name, COPY_BYTES_MAX];
             plan.ask(key, &load[..if has_calls && !whole.contains(&key.id) { 3 } else { 2 }]);
+        }
+        for ((_, name), key) in requests.iter().flat_map(|it| &it.undeclared) {
+            plan.lock(key, name, is_exclusive);
         }
         // A request with conditions is alone.
         for it in &requests[0].conditions {
@@ -237,6 +246,11 @@ impl Plan {
         for request in requests {
             let (mut calls, Options { client, is_divisible, .. }) =
                 (request.calls(), &request.options);
+            let fallback = match is_divisible {
+                false => Fallback::None,
+                true if request.spans_shards() => Fallback::Possible,
+                true => Fallback::Preferred,
+            };
             for (index, unit) in request.units.iter().enumerate() {
                 for view in calls.by_ref().take(unit.unwrap_or(1)) {
                     self.resolve_stream_ids(view);
@@ -248,12 +262,7 @@ impl Plan {
                 }
                 let commands = std::mem::take(&mut self.gateway.commands).into_bytes();
                 if !commands.is_empty() {
-                    units.push(CopyUnit {
-                        client: *client,
-                        index,
-                        commands,
-                        may_decline: *is_divisible,
-                    });
+                    units.push(CopyUnit { client: *client, index, commands, fallback });
                 }
             }
         }
@@ -602,9 +611,10 @@ impl Plan {
 fn copied_keys(requests: &[Request]) -> BTreeMap<(u16, &[u8]), &Key> {
     let mut copied = BTreeMap::new();
     for request in requests.iter().filter(|it| !it.copied.is_empty()) {
-        for view in request.calls() {
-            for key in view.keys.iter().filter(|key| request.copied.contains(&key.id)) {
-                let entry = copied.entry((key.db, view.args.get(key.index))).or_insert(key);
+        let keys = request.keys.iter().chain(request.undeclared.values());
+        for (name, key) in request.key_names().zip(keys) {
+            if request.copied.contains(&key.id) {
+                let entry = copied.entry(name).or_insert(key);
                 *entry = if key.may_change { key } else { entry };
             }
         }

@@ -1,6 +1,6 @@
 //! The commands that one client submits together: a command, a transaction, or a run of a pipeline.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use quoris_engine::commands::{self, blocking, streams};
 use quoris_engine::growth::MemoryGrowth;
 use quoris_engine::spec::{Flags, Group, KeyAccess, Traits};
 use quoris_engine::transactions::CopiedKey;
-use quoris_engine::{Args, Command, CommandError, CommandTable};
+use quoris_engine::{Args, Command, CommandError, CommandTable, Slot};
 use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, parse_i64};
 use quoris_topology::{ShardId, Topology};
 use quoris_types::version::SHARDING;
@@ -47,6 +47,8 @@ pub struct Options {
     pub is_divisible: bool,
     /// Although it is divisible, it takes units that need copies.
     pub allows_copies: bool,
+    /// A leader has returned its first unit, because a script needs keys of other slots.
+    pub has_undeclared_keys: bool,
     /// For a blocking command, when its timeout has started.
     pub blocks_since: Option<Instant>,
     /// The blocking command has found nothing before.
@@ -69,9 +71,10 @@ pub(super) struct Retry {
     pub(super) extra_time: Duration,
 }
 
+#[derive(Clone, Copy)]
 pub(super) struct Key {
     pub(super) db: u16,
-    /// Its index among the arguments.
+    /// Its index among the arguments, if it is one.
     pub(super) index: usize,
     pub(super) id: LockId,
     pub(super) shard: ShardId,
@@ -147,8 +150,13 @@ pub struct Request {
     pub(super) units: Vec<Option<usize>>,
     pub(super) conditions: Vec<Condition>,
     pub(super) colocation_version: u64,
+    /// The keys that its scripts have accessed without declaring them, by database and name.
+    pub(super) undeclared: BTreeMap<(u16, Vec<u8>), Key>,
+    undeclared_bytes: usize,
     /// A unit has keys on several shards.
     spans_shards: bool,
+    /// It gives the time to a script without keys, and logs its messages.
+    default_shard: Option<ShardId>,
     /// The spans of the command that is being added.
     parsed: Vec<Span>,
     // The rest is set when it is submitted.
@@ -238,8 +246,8 @@ impl Request {
             (Mode::exclusive_if(command.is_write()), self.options.database_count);
         let changes_read_keys = spec.traits.has(Traits::CHANGES_READ_KEYS);
         let mut add = |db, index, may_change| {
-            let key = Key::new(db, args, index, topology);
-            key.map(|key| self.keys.push(Key { mode, may_change, ..key }))
+            let key = Key::new(db, args.get(index), topology);
+            key.map(|key| self.keys.push(Key { index, mode, may_change, ..key }))
         };
         let unassigned = command.find_key(args, |index, access| {
             add(db, index, access.writes() || changes_read_keys).is_err()
@@ -270,6 +278,10 @@ impl Request {
                 method => method,
             },
         };
+        if method == Method::Copy && self.keys.is_empty() {
+            self.default_shard = Slot::new(0).and_then(|it| Some(topology.shard_of(it)?.id));
+            self.default_shard.ok_or(Refusal::Unassigned)?;
+        }
         let (spans, keys) =
             (self.spans.len()..self.spans.len() + args.len(), first_key..self.keys.len());
         let call = Call { command, db, method, bytes, spans, keys };
@@ -282,7 +294,9 @@ impl Request {
             // Before that version, it would copy values of any size.
             let allows_copies =
                 self.options.allows_copies && self.options.cluster_version >= SHARDING;
-            method == Method::Copy && allows_copies && keys.iter().any(is_spread)
+            method == Method::Copy
+                && allows_copies
+                && (self.options.has_undeclared_keys || keys.iter().any(is_spread))
         };
         if self.options.is_divisible && !call.is_mergeable() && !is_copyable() {
             return Err(Refusal::Unsupported);
@@ -302,7 +316,8 @@ impl Request {
             if self.options.is_divisible {
                 return Err(Refusal::Unsupported);
             }
-            let (keyword, key) = (args.keyword(index), Key::new(db, args, index + 1, topology)?);
+            let (keyword, key) =
+                (args.keyword(index), Key::new(db, args.get(index + 1), topology)?);
             let (name, value) =
                 (copy(index + 1), keyword.starts_with(b"if").then(|| copy(index + 2)));
             index += 2 + usize::from(value.is_some());
@@ -332,6 +347,7 @@ impl Request {
                 shards.push(key.shard);
             }
         }
+        shards.extend(self.default_shard.filter(|_| shards.is_empty()));
         shards.sort_unstable();
         shards
     }
@@ -351,8 +367,30 @@ impl Request {
     }
 
     /// The database and the name of each key.
-    pub fn key_names(&self) -> impl Iterator<Item = (u16, &[u8])> {
-        self.calls().flat_map(|it| it.keys.iter().map(move |key| (key.db, it.args.get(key.index))))
+    pub fn key_names<'a>(&'a self) -> impl Iterator<Item = (u16, &'a [u8])> {
+        let declared =
+            |it: CallView<'a>| it.keys.iter().map(move |key| (key.db, it.args.get(key.index)));
+        self.calls().flat_map(declared).chain(self.undeclared.keys().map(|(db, it)| (*db, &it[..])))
+    }
+
+    /// Whether a unit has keys on several shards, or may have.
+    pub fn spans_shards(&self) -> bool {
+        self.spans_shards || self.options.has_undeclared_keys || !self.undeclared.is_empty()
+    }
+
+    /// Notes a key for the next attempt.
+    pub(super) fn add_undeclared(&mut self, name: &[u8], key: Key) {
+        if self.undeclared.insert((key.db, name.to_vec()), key).is_none() {
+            self.undeclared_bytes += name.len();
+        }
+    }
+
+    /// Has the next attempt copy all keys that it writes. Returns false if this one does.
+    pub(super) fn copy_written_keys(&mut self) -> bool {
+        let count = self.copied.len();
+        self.copied
+            .extend(self.keys.iter().filter(|it| it.mode == Mode::Exclusive).map(|it| it.id));
+        self.copied.len() > count
     }
 
     /// Returns the outcome for an error that has prevented a whole unit.
@@ -364,7 +402,9 @@ impl Request {
 
     /// Whether it is correct to execute only the units of some shards, if its outcome is unknown.
     pub(super) fn is_separable(&self) -> bool {
-        self.options.is_divisible && !self.spans_shards && self.options.cluster_version >= SHARDING
+        self.options.is_divisible
+            && !self.spans_shards()
+            && self.options.cluster_version >= SHARDING
     }
 
     /// Sets [`Request::copied_bytes`] from the keys of a job, which are in ascending order.
@@ -383,8 +423,9 @@ impl Request {
         })
     }
 
-    fn all_keys(&self) -> impl Iterator<Item = &Key> {
-        self.keys.iter().chain(self.conditions.iter().map(|it| &it.key))
+    pub(super) fn all_keys(&self) -> impl Iterator<Item = &Key> {
+        let conditions = self.conditions.iter().map(|it| &it.key);
+        self.keys.iter().chain(conditions).chain(self.undeclared.values())
     }
 
     pub(super) fn key_locks(&self) -> impl Iterator<Item = (Target, Mode)> {
@@ -404,7 +445,7 @@ impl Request {
 
     pub(super) fn size_bytes(&self) -> usize {
         let ends = self.calls.first().zip(self.calls.last());
-        ends.map_or(0, |(first, last)| last.bytes.end - first.bytes.start)
+        ends.map_or(0, |(first, last)| last.bytes.end - first.bytes.start) + self.undeclared_bytes
     }
 
     /// The keys on which it blocks, if it is a blocking command.
@@ -429,9 +470,10 @@ impl Request {
         self.options.blocks_since?.checked_add(Duration::from_millis(timeout_ms?))
     }
 
-    /// Derives what depends on all units.
-    pub(super) fn complete(&mut self, shards: Vec<ShardId>, now: Instant) {
-        (self.shards, self.submitted_at) = (shards, Some(now));
+    /// Derives what depends on all units, and on the undeclared keys so far.
+    pub(super) fn complete(&mut self, shards: Vec<ShardId>) {
+        self.shards = shards;
+        self.copied.extend(self.undeclared.values().map(|key| key.id));
         self.locks = self.key_locks().collect();
         let reads = |it: &Call| !it.command.is_write() || it.command.spec.group == Group::Scripting;
         self.options.is_tracked = self.options.is_tracked && self.calls.iter().any(reads);
@@ -509,11 +551,17 @@ impl Request {
 
 impl Key {
     #[inline]
-    fn new(db: u16, args: &Args<'_>, index: usize, topology: &Topology) -> Result<Self, Refusal> {
-        let slot = topology.colocation().slot_of(db, args.get(index));
+    pub(super) fn new(db: u16, name: &[u8], topology: &Topology) -> Result<Self, Refusal> {
+        let slot = topology.colocation().slot_of(db, name);
         let shard = topology.shard_of(slot).ok_or(Refusal::Unassigned)?.id;
-        let id = lock_id(slot, args.get(index));
-        Ok(Key { db, index, id, shard, mode: Mode::Shared, may_change: false })
+        Ok(Key {
+            db,
+            index: 0,
+            id: lock_id(slot, name),
+            shard,
+            mode: Mode::Shared,
+            may_change: false,
+        })
     }
 }
 

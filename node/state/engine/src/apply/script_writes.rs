@@ -10,9 +10,10 @@ use crate::apply::engine::{Engine, ReadParams};
 use crate::apply::speculation::SpeculativeEntry;
 use crate::apply::transactions::ScratchKeys;
 use crate::command::context::{ReadCx, ScriptCx, ScriptEntry};
+use crate::command::copies::Copies;
 use crate::command::scripting::{
     Backend, Caller, Dispatcher, NO_WRITES, Script, ScriptFlags, ScriptHost, ScriptParams,
-    Scripting, insert_keys,
+    Scripting, WRITE_SCRIPT_IN_RO_COMMAND, insert_keys,
 };
 use crate::command::spec::{Flags, Polling};
 use crate::command::{Args, Command};
@@ -75,7 +76,7 @@ impl ScriptRequest<'_> {
             return self.entry.write(&mut engine, db, command, args, reply);
         };
         copies.run(
-            &mut ScratchKeys { engine: &mut engine, entry: self.entry, db },
+            &mut ScratchKeys { engine: &mut engine, entry: self.entry, db, in_script: true },
             command,
             args,
             reply,
@@ -108,6 +109,9 @@ impl ScriptEntry for ScriptRequest<'_> {
         parameters: ScriptParams<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
+        if self.entry.is_script_read_only && script.flags.declares_writes() {
+            return Err(WRITE_SCRIPT_IN_RO_COMMAND);
+        }
         let (db, caller) = (self.db, self.caller.clone());
         let backend = WriteBackend { cx: self, flags: script.flags, has_changed_data: false };
         let mut dispatcher = Dispatcher::with_backend(backend, db, caller, &parameters);
@@ -137,7 +141,23 @@ impl Backend for WriteBackend<'_, '_> {
     }
 
     fn write_rejection(&self) -> Option<CommandError> {
-        self.flags.has(ScriptFlags::NO_WRITES).then_some(NO_WRITES)
+        let is_read_only = self.cx.entry.is_script_read_only;
+        (is_read_only || self.flags.has(ScriptFlags::NO_WRITES)).then_some(NO_WRITES)
+    }
+
+    fn can_undo(&self) -> bool {
+        self.cx.entry.can_undo()
+    }
+
+    fn read_copies(
+        &mut self,
+        (copies, db): (&Copies, u16),
+        command: &'static Command,
+        args: Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Result {
+        let (engine, entry) = (&mut *self.cx.engine.borrow_mut(), &mut *self.cx.entry);
+        copies.run(&mut ScratchKeys { engine, entry, db, in_script: true }, command, args, reply)
     }
 
     /// As in Redis, `maxmemory` can reject only the first write of a script or transaction. One that
@@ -207,9 +227,11 @@ impl Backend for WriteBackend<'_, '_> {
     ) -> Result {
         self.cx.entry.has_script_written = true;
         self.has_changed_data = true;
-        // A script that only pops from absent keys needs no entry. A custom poll is not enough,
-        // because it leaves its trace in the engine, which may hold only copies.
-        if matches!(command.spec.polling, Some(Polling::AbsentSources)) {
+        // A script that only pops from absent keys needs no entry. Among copies, an absent key may
+        // not have been loaded yet.
+        if matches!(command.spec.polling, Some(Polling::AbsentSources))
+            && self.cx.scripting().copies.is_none()
+        {
             let params =
                 ReadParams { db, now_ms: 0, expiry_cutoff_ms: 0, seed: 0, updates_access: false };
             if let Some(polled) = self.cx.engine.borrow().poll(params, command, args, reply) {

@@ -87,6 +87,7 @@ impl WrittenKeys {
 /// It ends with [`SpeculativeEntry::commit`] or [`SpeculativeEntry::cancel`]. No other entry may be
 /// applied in the meantime.
 #[must_use = "the entry must be committed or canceled"]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct SpeculativeEntry {
     /// `None` only while a command runs.
     entry: Option<SuspendedEntry>,
@@ -114,6 +115,8 @@ pub struct SpeculativeEntry {
     pub(crate) script_reads: Option<BTreeSet<Vec<u8>>>,
     /// Whether the last script called a write command.
     pub(crate) has_script_written: bool,
+    /// Scripts run as their command's [read variant](crate::spec::Spec::read_variant).
+    pub(crate) is_script_read_only: bool,
     /// Whether a write has run that a full shard would have refused.
     pub(crate) is_denyoom: bool,
     interests: Interests,
@@ -220,6 +223,7 @@ impl SpeculativeEntry {
             script_rng: Rng::new(!stamp.seed),
             script_reads: None,
             has_script_written: false,
+            is_script_read_only: false,
             is_denyoom: false,
             interests,
             requests: BTreeMap::new(),
@@ -277,6 +281,15 @@ impl SpeculativeEntry {
         let reply = &mut Writer::new(&mut discarded, Protocol::Resp2);
         // A failure would be the same on every replica.
         let _ = self.with_applier(engine, |applier| applier.run(0, command, args, reply));
+    }
+
+    /// Executes writes that change the keyspace, but leave no record and no effects. Returns how many
+    /// have failed, or `None` if they are malformed.
+    pub(super) fn run_unrecorded(&mut self, engine: &mut Engine, payload: &[u8]) -> Option<usize> {
+        let mark = self.suspended().mark();
+        let failure_count = self.with_applier(engine, |applier| applier.run_payload(payload).ok());
+        self.entry.as_mut().expect("no command is running").rewind(&mark);
+        failure_count
     }
 
     /// Records the reply to a command of a forwarded request, or `None` if it was truncated.
@@ -363,7 +376,8 @@ impl SpeculativeEntry {
         self.atomic_depth > 1
     }
 
-    pub(crate) fn can_undo(&self) -> bool {
+    /// Whether [`SpeculativeEntry::undo`] would succeed.
+    pub fn can_undo(&self) -> bool {
         self.request.start.is_some() && (!self.is_in_multi || self.savepoint.is_some())
     }
 

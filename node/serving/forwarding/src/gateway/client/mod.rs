@@ -178,7 +178,13 @@ impl Client {
     pub fn push(&mut self, kind: UnitKind, db: u16, encode: impl FnOnce(&mut Vec<u8>)) -> &[u8] {
         let start = self.buffer.len();
         encode(&mut self.buffer);
-        self.units.push_back(Unit { range: start..self.buffer.len(), db, kind, is_sent: false });
+        self.units.push_back(Unit {
+            range: start..self.buffer.len(),
+            db,
+            kind,
+            is_sent: false,
+            needs_transaction: false,
+        });
         &self.buffer[start..]
     }
 

@@ -57,7 +57,11 @@ impl Client {
             return;
         };
         debug_assert!(!request.is_in_doubt, "a stream settles requests before it has responses");
-        if response.replies.is_empty() {
+        if response.needs_transaction {
+            let first = split_reply(&response.replies);
+            let answered = std::iter::successors(first, |(_, rest)| split_reply(rest)).count();
+            self.sent_units().nth(answered).into_iter().for_each(|it| it.needs_transaction = true);
+        } else if response.replies.is_empty() {
             if response.is_locked {
                 // A timeout must not fail the other units, which may need no such lock.
                 self.sent_units().skip(1).for_each(|unit| unit.is_sent = false);

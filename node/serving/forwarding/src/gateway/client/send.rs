@@ -87,6 +87,7 @@ impl Client {
         let mut target = Target { shard: forwarder.own_shard, needs_ownership: false };
         let is_routed = !env.is_single_shard()
             || self.pipeline.split.is_some()
+            || self.units[0].needs_transaction
             || self.pipeline.watched.iter().any(|it| *it != target.shard);
         if (is_routed || forwarder.stream(target.shard).is_none())
             && let Some(error) = env.membership_error()
@@ -139,6 +140,9 @@ impl Client {
 
     fn route_first(&self, forwarder: &Forwarder, env: &impl Environment) -> Route {
         let unit = &self.units[0];
+        if unit.needs_transaction {
+            return Route::Transaction;
+        }
         let watched: Vec<_> = unit.kind.watch().iter().flat_map(|it| it.shards()).collect();
         env.route(forwarder, &self.pipeline.commands[unit.range.clone()], unit.db, &watched)
     }
@@ -281,10 +285,8 @@ impl Route {
 }
 
 fn ownership(topology: &Topology, shard: ShardId) -> wire::Ownership {
-    let bounds =
-        topology.slots_of(shard).into_iter().flat_map(|range| [range.start(), range.end()]);
     wire::Ownership {
-        slot_ranges: bounds.map(|slot| slot.number().into()).collect(),
+        slot_ranges: topology.slot_bounds(shard),
         colocation_version: topology.colocation().version,
     }
 }

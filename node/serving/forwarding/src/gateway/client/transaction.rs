@@ -90,7 +90,8 @@ impl Client {
     fn options(&self, env: &impl Environment) -> Options {
         let (protocol, acl_version) = (self.pipeline.protocol, self.pipeline.acl_version);
         let options = env.transaction_options(self.pipeline.has_caching_override);
-        Options { client: self.id, protocol, acl_version, ..options }
+        let has_undeclared_keys = self.units[0].needs_transaction;
+        Options { client: self.id, protocol, acl_version, has_undeclared_keys, ..options }
     }
 
     /// Fails with a shard that has no stream.

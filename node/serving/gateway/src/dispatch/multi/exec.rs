@@ -291,7 +291,10 @@ impl Runner<'_> {
             }
         };
         let transaction = self.session.transaction.take().expect("the transaction is still queued");
-        self.gateway.unwatch(self.session);
+        // If a script is withdrawn, its transaction across shards checks the watched keys again.
+        if !(transaction.has_scripts && self.session.proxy().is_some()) {
+            self.gateway.unwatch(self.session);
+        }
         self.count_call(entry);
         let ExecPlan::Run { stamp_ms } = plan else {
             self.gateway.instruments.monitor_exec(self.session, entry, *args);

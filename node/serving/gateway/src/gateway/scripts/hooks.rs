@@ -12,6 +12,7 @@ use quoris_engine::scripting::{ScriptHooks, rejections};
 use quoris_engine::spec::{Flags, Traits};
 use quoris_engine::{Args, CommandError, Result, Run};
 use quoris_resp::Writer;
+use quoris_types::colocation::Scope;
 use tokio::time::Instant;
 
 use super::HeldCalls;
@@ -19,7 +20,7 @@ use crate::gateway::Gateway;
 use crate::hooks::Outcome;
 use crate::observe::{ExecutedCommand, Source};
 use crate::registry::node_error;
-use crate::routing::cross_slot::{self, KeySet};
+use crate::routing::cross_slot::{self, CrossSlotStats, KeySet};
 use crate::session::{Kind, Session};
 
 /// Number of cheap calls that share one measurement.
@@ -73,6 +74,22 @@ impl ActiveScript {
 }
 
 impl NodeScriptHooks {
+    /// Counts the running script, and returns the rule that covers `keys`.
+    fn count(
+        &self,
+        stats: fn(&Gateway) -> &CrossSlotStats,
+        db: u16,
+        keys: [&[u8]; 2],
+    ) -> Option<Scope> {
+        let gateway = &Rc::clone(&self.script.borrow().as_ref()?.gateway);
+        let topology = gateway.cluster.view.topology();
+        let mut set = KeySet::new(topology.colocation());
+        for key in keys {
+            set.add(db, key);
+        }
+        Some(stats(gateway).record(&set, db, "eval"))
+    }
+
     /// Detaches the hooks from the current script while `wait` runs.
     pub(crate) fn suspend(&self, wait: impl FnOnce()) {
         let (script, held_calls) = (self.script.take(), self.held_calls.take());
@@ -146,13 +163,12 @@ impl ScriptHooks for NodeScriptHooks {
     }
 
     fn on_cross_slot_call(&self, db: u16, keys: [&[u8]; 2], error: CommandError) -> CommandError {
-        let Some(ActiveScript { gateway, .. }) = &*self.script.borrow() else { return error };
-        let topology = gateway.cluster.view.topology();
-        let mut set = KeySet::new(topology.colocation());
-        for key in keys {
-            set.add(db, key);
-        }
-        cross_slot::with_rule(&error, &gateway.refused_requests().record(&set, db, "eval"))
+        let scope = self.count(Gateway::refused_requests, db, keys);
+        scope.map(|scope| cross_slot::with_rule(&error, &scope)).unwrap_or(error)
+    }
+
+    fn on_cross_slot_script(&self, db: u16, keys: [&[u8]; 2]) {
+        self.count(|gateway| &gateway.cross_slot_scripts, db, keys);
     }
 
     fn before_command(&self, args: &Args<'_>, _: u16) {

@@ -148,8 +148,9 @@ impl<C: Client> Remainder<C> {
 pub(crate) struct Execution<S> {
     /// The replies of each client range.
     pub(crate) replies: Vec<Vec<u8>>,
-    /// One element per executed item. Further items need another entry.
-    pub(crate) items: Vec<ExecutedItem<S>>,
+    /// One element per item, which is `None` if that is left to its gateway. Further items need
+    /// another entry.
+    pub(crate) items: Vec<Option<ExecutedItem<S>>>,
     /// The index and error of a script that was stopped after it had written. The batch ends there
     /// and is not proposed.
     pub(crate) stopped_script: Option<(usize, CommandError)>,

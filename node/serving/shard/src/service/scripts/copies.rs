@@ -3,33 +3,36 @@
 //! Its scripts use the caches of the local replica, for which they count as read-only scripts. A
 //! script that is stopped aborts the transaction.
 //!
-//! A command for a large value is sent to its shard. Two gateways can wait for each other's shards,
+//! A command for a large value, or for an undeclared key, waits for its shard. Two gateways can wait for each other's shards,
 //! so a job that waits holds nothing of its node: it has its own interpreter, does not borrow the
 //! engine, and does not count as a running script.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use quoris_bus::Work;
 use quoris_engine::error::{OUT_OF_MEMORY, REPLY_TOO_LARGE};
 use quoris_engine::spec::{Flags, Group, ScriptRole};
 use quoris_engine::transactions::{
-    Abandonment, CommandList, CopyHost, PartCommand, RemoteCall, Scratch,
+    Abandonment, CommandList, CopyHost, Fallback, PartCommand, Scratch, ShardRequest, ShardResponse,
 };
 use quoris_engine::{Command, Seeds, Stamp};
 use quoris_resp::Writer;
 use quoris_script::LuaHost;
-use quoris_shard_api::{Call, Client as _, Frontend, ItemKind, RunningScript};
-use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult, CopyUnit, SendCall};
+use quoris_shard_api::{Call, Client as _, ClientId, Frontend, ItemKind, RunningScript};
+use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult, CopyUnit, SendRequest};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::StopReason;
 use super::fiber::ScriptFiber;
-use super::{Control, StopReason};
+use super::run::Setting;
 use crate::service::Service;
 
-/// How many jobs may have remote keys. Each can use the memory limit of a script while it waits.
+/// How many jobs may have scripts or remote keys. Each can use the memory limit of a script while it waits.
 const WAITING_JOBS_MAX: usize = 4;
 /// A job does not count while it waits longer than this, so that a slow shard delays no other.
 const SLOW_CALL: Duration = Duration::from_millis(50);
@@ -37,26 +40,46 @@ const IDLE_SCRATCHES_MAX: usize = 2;
 /// A longer wait for a response is not the script's fault, and does not count towards its time limit.
 const COUNTED_WAIT_MAX: Duration = Duration::from_millis(10);
 
+/// A younger script that waits is not what `SCRIPT KILL` is meant for.
+const KILLABLE_AGE: Duration = Duration::from_millis(100);
+
 type JobResult<T> = Result<T, CopyError>;
 
 pub(super) struct CopyState {
     #[expect(clippy::vec_box, reason = "an engine is too large to be moved for each use")]
     idle_scratches: RefCell<Vec<Box<Scratch>>>,
     waiting_jobs: Semaphore,
-    /// The call of the fiber that has just been suspended.
-    call: RefCell<Option<RemoteCall>>,
-    /// The response for the fiber that is resumed next.
-    response: Cell<Option<Vec<u8>>>,
+    /// What the fiber that has just been suspended waits for.
+    awaited: RefCell<Option<LocalBoxFuture<'static, ()>>>,
+    /// The scripts that wait, by client. One that is missing when it resumes has been killed.
+    waiting_scripts: RefCell<BTreeMap<ClientId, RunningScript>>,
 }
 
 impl CopyState {
     pub(super) fn new() -> Self {
-        let (idle_scratches, call, response) = Default::default();
-        CopyState { idle_scratches, waiting_jobs: Semaphore::new(WAITING_JOBS_MAX), call, response }
+        let (idle_scratches, awaited, waiting_scripts) = Default::default();
+        CopyState {
+            idle_scratches,
+            waiting_jobs: Semaphore::new(WAITING_JOBS_MAX),
+            awaited,
+            waiting_scripts,
+        }
     }
 
-    pub(super) fn has_call(&self) -> bool {
-        self.call.borrow().is_some()
+    /// The client of the oldest script that waits and can be killed.
+    pub(super) fn killable_script(&self) -> Option<(ClientId, RunningScript)> {
+        let scripts = self.waiting_scripts.borrow();
+        let (client, script) = scripts.iter().min_by_key(|(_, it)| it.started_at)?;
+        (script.started_at.elapsed() >= KILLABLE_AGE).then_some((*client, *script))
+    }
+
+    pub(super) fn kill_waiting(&self, is_function: bool) -> bool {
+        let found = self.killable_script().filter(|(_, it)| it.is_function == is_function);
+        found.and_then(|(client, _)| self.waiting_scripts.borrow_mut().remove(&client)).is_some()
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.awaited.borrow().is_some()
     }
 }
 
@@ -64,30 +87,66 @@ fn is_script(command: &Command) -> bool {
     command.spec.group == Group::Scripting && !command.spec.flags.has(Flags::INTERNAL)
 }
 
-impl<F: Frontend> CopyHost for Control<F> {
-    fn call(&self, call: RemoteCall) -> Option<Vec<u8>> {
-        let service = self.0.upgrade()?;
+/// The [`CopyHost`] of one job.
+struct JobHost<F: Frontend> {
+    service: Weak<Service<F>>,
+    send_request: SendRequest,
+    /// The client of the running command.
+    client: Cell<ClientId>,
+}
+
+impl<F: Frontend> JobHost<F> {
+    /// Suspends the fiber until the future is ready. Returns `None` if its script is stopped.
+    fn wait<T: 'static, R: Future<Output = T> + 'static>(
+        &self,
+        start: impl FnOnce(&Rc<Service<F>>) -> R,
+    ) -> Option<T> {
+        let service = self.service.upgrade()?;
         let (scripts, frontend, started_at) =
             (&service.scripts, service.frontend(), Instant::now());
         if scripts.fiber_control.is_fiber_killed() || scripts.stop_reason.get().is_some() {
             return None;
         }
-        scripts.copies.call.replace(Some(call));
+        let (future, result) = (start(&service), Rc::new(Cell::new(None)));
+        let output = Rc::clone(&result);
+        scripts
+            .copies
+            .awaited
+            .replace(Some(Box::pin(async move { output.set(Some(future.await)) })));
         let (script, function_request) = (scripts.current.take(), scripts.function_request.take());
+        let (waiting, client) = (&scripts.copies.waiting_scripts, self.client.get());
+        waiting.borrow_mut().extend(script.map(|it| (client, it)));
         frontend.suspend_script(|| scripts.fiber_control.suspend());
         let uncounted = started_at.elapsed().saturating_sub(COUNTED_WAIT_MAX);
         let script = script.map(|it| RunningScript { started_at: it.started_at + uncounted, ..it });
         scripts.current.set(script);
         scripts.function_request.replace(function_request);
         let limit = frontend.options().script_time_limit;
-        if script.is_some_and(|it| !limit.is_zero() && it.started_at.elapsed() >= limit) {
+        if waiting.borrow_mut().remove(&client).is_none() && script.is_some() {
+            scripts.stop(StopReason::Killed);
+        } else if script.is_some_and(|it| !limit.is_zero() && it.started_at.elapsed() >= limit) {
             scripts.stop(StopReason::TimeLimit);
         }
-        scripts.copies.response.take()
+        result.take()
+    }
+}
+
+impl<F: Frontend> CopyHost for JobHost<F> {
+    fn request(&self, request: ShardRequest) -> Option<ShardResponse> {
+        self.wait(|_| (self.send_request)(self.client.get(), request))?
+    }
+
+    fn await_committed(&self) -> bool {
+        let is_committed = || self.service.upgrade().is_some_and(|it| it.engine.is_committed());
+        let committed = |service: &Rc<Service<F>>| {
+            let service = Rc::clone(service);
+            async move { timeout(service.job_wait_max(), service.until_idle()).await }
+        };
+        is_committed() || self.wait(committed).is_some() && is_committed()
     }
 
     fn stop_script(&self) {
-        self.0.upgrade().inspect(|service| service.scripts.fiber_control.kill());
+        self.service.upgrade().inspect(|service| service.scripts.fiber_control.kill());
     }
 }
 
@@ -96,7 +155,7 @@ impl<F: Frontend> Service<F> {
         self: Rc<Self>,
         clients: Vec<Rc<F::Client>>,
         job: CopyJob,
-        send_call: SendCall,
+        send_request: SendRequest,
     ) -> JobResult<CopyResult> {
         let (mut has_scripts, mut may_be_stale) = (false, false);
         for unit in &job.units {
@@ -122,41 +181,45 @@ impl<F: Frontend> Service<F> {
             if may_be_stale {
                 self.group.get().apply_committed().await;
             }
-            let permit = state.waiting_jobs.acquire_many(has_remote_keys.into()).await;
-            // The node commands of a script must not see the writes of a speculation.
-            self.engine.committed().await;
-            while self.scripts.is_running() {
-                sleep(Duration::from_millis(1)).await;
-                self.engine.committed().await;
-            }
+            let permit = state.waiting_jobs.acquire().await;
+            self.wait_for_turn().await;
             permit
         };
-        // The transaction holds its locks meanwhile.
-        let limit = self.shard.cluster().peers.timing().election_max;
-        let mut permit = timeout(limit, until_ready).await.map_err(|_| CopyError::Declined)?;
-        let (service, host) = (Rc::clone(&self), Rc::new(Control(Rc::downgrade(&self))));
-        let run = move || service.execute_copy_job(&clients, &job, Some(host));
+        let permit = timeout(self.job_wait_max(), until_ready).await;
+        let (mut permit, service) = (permit.map_err(|_| CopyError::Declined)?, Rc::clone(&self));
+        let host =
+            Rc::new(JobHost { service: Rc::downgrade(&self), send_request, client: 0.into() });
+        let run = move || service.execute_copy_job(&clients, &job, Some(&host));
         let fiber = ScriptFiber::new(Rc::clone(&self), run);
         let mut fiber = fiber.map_err(|_| CopyError::Rejected(OUT_OF_MEMORY))?;
         loop {
             if let Some(result) = fiber.run_slice() {
                 return result;
             }
-            let Some(call) = state.call.take() else {
+            let Some(mut awaited) = state.awaited.take() else {
                 fiber.pause().await;
                 continue;
             };
-            let mut response = send_call(call);
-            let response = if let Ok(response) = timeout(SLOW_CALL, &mut response).await {
-                response
-            } else {
+            if timeout(SLOW_CALL, &mut awaited).await.is_err() {
                 drop(permit);
-                let response = response.await;
+                awaited.await;
                 permit = state.waiting_jobs.acquire().await;
-                response
-            };
+            }
             self.wait_for_turn().await;
-            state.response.set(response.ok().map(Vec::from));
+        }
+    }
+
+    /// How long a job waits for its node, while its transaction holds locks.
+    fn job_wait_max(&self) -> Duration {
+        self.shard.cluster().peers.timing().election_max
+    }
+
+    /// Waits until no script runs, and the engine has no uncommitted writes.
+    async fn until_idle(&self) {
+        self.engine.committed().await;
+        while self.scripts.is_running() {
+            sleep(Duration::from_millis(1)).await;
+            self.engine.committed().await;
         }
     }
 
@@ -188,7 +251,7 @@ impl<F: Frontend> Service<F> {
         &self,
         clients: &[Rc<F::Client>],
         job: &CopyJob,
-        host: Option<Rc<dyn CopyHost>>,
+        host: Option<&Rc<JobHost<F>>>,
     ) -> JobResult<CopyResult> {
         let stamp = Stamp {
             now_ms: job.time_ms,
@@ -197,14 +260,23 @@ impl<F: Frontend> Service<F> {
         };
         self.with_scratch(|scratch| {
             let budget_bytes = self.accountant.script_memory_limit();
-            scratch.begin(self.engine.metadata().settings(), stamp, &job.keys, budget_bytes, host);
+            let copy_host = host.map(|it| Rc::clone(it) as Rc<dyn CopyHost>);
+            let engine = self.engine.metadata();
+            scratch.begin(engine.settings(), stamp, &job.keys, budget_bytes, copy_host);
+            drop(engine);
             let (mut replies, mut result) = (Vec::new(), Ok(()));
             for (unit, client) in job.units.iter().zip(clients) {
-                scratch.set_may_decline(unit.may_decline);
+                scratch.set_fallback(unit.fallback);
+                host.inspect(|host| host.client.set(unit.client));
                 CommandList::for_each(&unit.commands, |command| {
                     if result.is_ok() {
-                        result =
-                            self.run_on_scratch(scratch, (unit, client), command, &mut replies);
+                        result = self.run_on_scratch(
+                            scratch,
+                            host,
+                            (unit, client),
+                            command,
+                            &mut replies,
+                        );
                     }
                 });
             }
@@ -218,6 +290,7 @@ impl<F: Frontend> Service<F> {
     fn run_on_scratch(
         &self,
         scratch: &mut Scratch,
+        host: Option<&Rc<JobHost<F>>>,
         (unit, client): (&CopyUnit, &Rc<F::Client>),
         PartCommand { db, protocol, args }: PartCommand<'_>,
         replies: &mut Vec<u8>,
@@ -235,19 +308,21 @@ impl<F: Frontend> Service<F> {
         };
         if is_script(command) {
             // Only the shard that has run an `EVAL` caches its script.
-            if unit.may_decline && self.engine.metadata().lacks_script(command, &args) {
+            if unit.fallback > Fallback::None && self.engine.metadata().lacks_script(command, &args)
+            {
+                return Err(CopyError::Declined);
+            }
+            // A speculation can have replaced a function.
+            if command.spec.script_role == Some(ScriptRole::RunsFunction)
+                && !host.is_some_and(|it| it.await_committed())
+            {
                 return Err(CopyError::Declined);
             }
             let info = self.commands.iter().find(|it| it.command.spec.name == command.spec.name);
             let info = info.expect("the frontend has all commands of the engine");
             let call = Call { client, command: info, kind: ItemKind::Write, args, db };
             self.engine.metadata().lend_script(scratch, command, &args);
-            let end = self.run_script(
-                &call,
-                /* is_speculative */ false,
-                reply,
-                |it| run(scratch, it),
-            );
+            let end = self.run_script(&call, Setting::Read, reply, |it| run(scratch, it));
             self.engine.metadata().adopt_script(scratch, command, &args);
             match (end.stop_reason, end.result) {
                 _ if self.scripts.fiber_control.is_fiber_killed() => {

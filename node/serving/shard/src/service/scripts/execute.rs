@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use super::StopReason;
 use super::fiber::ScriptFiber;
+use super::run::Setting;
 use crate::clients::Clients as _;
 use crate::service::admission::BudgetScope;
 use crate::service::batch::{ExecutedItem, Execution, Item, ItemResult};
@@ -151,6 +152,8 @@ struct Executor<'a, F: Frontend> {
     transaction: Option<RunningTransaction>,
     /// The protocol of the current client's next reply.
     protocol: Protocol,
+    /// A script of the current request needs a transaction across shards.
+    is_withdrawn: bool,
     /// Whether a script that may write has run.
     has_run_script: bool,
     execution: Execution<F::ScriptCalls>,
@@ -169,6 +172,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
             now_ms,
             transaction: None,
             protocol: Protocol::Resp2,
+            is_withdrawn: false,
             has_run_script: false,
             execution,
         }
@@ -213,6 +217,13 @@ impl<'a, F: Frontend> Executor<'a, F> {
                 if self.is_discarded() {
                     stop = Stop::Discarded;
                     break 'batch;
+                }
+                if std::mem::take(&mut self.is_withdrawn) {
+                    // The client's later commands must not overtake it.
+                    output.truncate(reply_start);
+                    self.execution.items.truncate(first);
+                    self.execution.items.resize_with(indexes.end, || None);
+                    break;
                 }
                 if let Some(marker) = range.request {
                     let has_written = self.speculation.entry().write_count() > write_count;
@@ -283,8 +294,12 @@ impl<'a, F: Frontend> Executor<'a, F> {
             let item = &batch.items[index];
             let call = self.service.call(batch, client, item);
             let executed = self.run_item(index, &call, is_forwarded && item.is_recorded, output);
-            self.execution.items.push(executed);
+            self.execution.items.push(Some(executed));
             let Some(transaction) = &mut self.transaction else { return };
+            if self.is_withdrawn {
+                assert!(self.speculation.undo(), "a script is withdrawn only if that is possible");
+                break;
+            }
             if std::mem::take(&mut transaction.must_restart) {
                 output.truncate(reply_start);
                 self.execution.items.truncate(indexes.start);
@@ -321,7 +336,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
     ) {
         let entry = self.speculation.entry();
         let executed = &self.execution.items[self.execution.items.len() - items.len()..];
-        for (item, executed) in items.iter().zip(executed) {
+        for (item, executed) in items.iter().zip(executed.iter().flatten()) {
             if item.is_recorded && !(marker.may_block && entry.would_block()) {
                 // The reply to a write may have been truncated.
                 let reply = output.get(reply_start..executed.reply_end).and_then(split_reply);
@@ -476,16 +491,20 @@ impl<'a, F: Frontend> Executor<'a, F> {
         let service = self.service;
         let reply =
             Writer::new(output, self.protocol).with_limit(service.accountant.output_bytes_max());
+        let can_undo = self.transaction.is_none() || self.speculation.entry().can_undo();
+        let setting = if can_undo { Setting::Speculative } else { Setting::Irreversible };
         if let (ItemKind::Read, Some(command)) = (call.kind, call.command.read_variant) {
             let variant = ReadOnlyVariant { command, reason: ReadOnlyReason::Declared };
-            let (keys, calls) =
-                service.run_read_script(call, variant, (self.read_time_ms(), true), reply);
-            return calls.zip(Some(keys));
+            let (keys, end) =
+                service.run_read_script(call, variant, (self.read_time_ms(), setting), reply);
+            self.is_withdrawn = end.stop_reason == Some(StopReason::Withdrawn);
+            return end.calls.zip(Some(keys));
         }
-        let end = service.run_script(call, true, reply, |reply| {
+        let end = service.run_script(call, setting, reply, |reply| {
             let db_and_caller = (call.db, call.client.script_caller());
             self.speculation.run(db_and_caller, call.command.command, call.args, reply)
         });
+        self.is_withdrawn = end.stop_reason == Some(StopReason::Withdrawn);
         if let Err(error) = end.result
             && (end.stop_reason.is_some() || service.scripts.is_aborted.get())
             && self.speculation.entry().has_script_written()

@@ -55,7 +55,7 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
             if is_speculative { engine.execute(|| fiber.resume()) } else { fiber.resume() };
         self.request = requests.running();
         requests.set_running(outer_request);
-        self.is_waiting = result.is_none() && scripts.copies.has_call();
+        self.is_waiting = result.is_none() && scripts.copies.is_waiting();
         if result.is_some() {
             self.fiber = None;
         } else if !self.is_waiting {

@@ -57,6 +57,8 @@ pub(crate) struct ScriptState {
     current: Cell<Option<RunningScript>>,
     /// Why the current script must end.
     stop_reason: Cell<Option<StopReason>>,
+    /// The request of the current script is forwarded, and could be undone when the script started.
+    may_withdraw: Cell<bool>,
     /// The fiber has yielded to ask whether the node can reload its data …
     wants_reload: Cell<bool>,
     /// … and this is the answer.
@@ -79,6 +81,8 @@ enum StopReason {
     OutOfMemory,
     /// Like `OutOfMemory`, after an irreversible write that remains because no other node has the data.
     OutOfMemoryOnOnlyCopy,
+    /// It needs keys of other slots, so its gateway must submit it as a transaction across shards.
+    Withdrawn,
 }
 
 impl ScriptState {
@@ -95,6 +99,7 @@ impl ScriptState {
             is_aborted: Cell::new(false),
             current: Cell::new(None),
             stop_reason: Cell::new(None),
+            may_withdraw: Cell::new(false),
             wants_reload: Cell::new(false),
             can_reload: Cell::new(false),
             function_request: RefCell::default(),

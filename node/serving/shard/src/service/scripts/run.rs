@@ -17,6 +17,17 @@ use super::StopReason;
 use super::fiber::ScriptFiber;
 use crate::service::Service;
 
+/// What precedes a script in its request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Setting {
+    /// Nothing: it runs outside a log entry.
+    Read,
+    /// Writes of a speculation that can be undone, if any.
+    Speculative,
+    /// A write of its transaction that cannot be undone.
+    Irreversible,
+}
+
 /// The result of a script. Its reply has been written.
 pub(super) struct ScriptEnd<F: Frontend> {
     pub(super) result: Result,
@@ -32,17 +43,20 @@ impl<F: Frontend> Service<F> {
     pub(super) fn run_script(
         &self,
         call: &Call<'_, F::Client>,
-        is_speculative: bool,
+        setting: Setting,
         mut reply: Writer<'_>,
         run: impl FnOnce(&mut Writer<'_>) -> Result,
     ) -> ScriptEnd<F> {
         let (scripts, frontend) = (&self.scripts, self.frontend());
+        let (is_speculative, can_undo) =
+            (setting != Setting::Read, setting != Setting::Irreversible);
         let is_function = call.command.has_role(ScriptRole::RunsFunction);
         if is_function {
             encode_command(&mut scripts.function_request.borrow_mut(), call.args.from(0));
         }
         frontend.begin_script(call, is_speculative);
         scripts.current.set(Some(RunningScript { started_at: Instant::now(), is_function }));
+        scripts.may_withdraw.set(can_undo && call.client.forwarded_request().is_some());
         let mark = reply.mark();
         let mut result = run(&mut reply);
         scripts.current.set(None);
@@ -52,6 +66,14 @@ impl<F: Frontend> Service<F> {
             request.shrink_to(1 << 10);
         }
         let (stop_reason, is_aborted) = (scripts.stop_reason.take(), scripts.is_aborted.get());
+        if stop_reason == Some(StopReason::Withdrawn) && !is_aborted {
+            call.client.on_script_withdrawn();
+            return ScriptEnd {
+                result: Ok(()),
+                stop_reason,
+                calls: frontend.end_script(call, &Ok(())),
+            };
+        }
         // A fiber that is dropped can outlive the host.
         if stop_reason.is_some() && !scripts.fiber_control.is_fiber_killed() {
             self.accountant.measure();
@@ -71,7 +93,7 @@ impl<F: Frontend> Service<F> {
             {
                 Some(error::NO_DISK_SPACE)
             }
-            Some(StopReason::Killed) | None => None,
+            Some(StopReason::Killed | StopReason::Withdrawn) | None => None,
         };
         if let Some(error) = replacement {
             reply.rewind(mark);
@@ -101,6 +123,11 @@ impl<F: Frontend> Service<F> {
         self.stop_script(script, StopReason::Killed).await
     }
 
+    /// Ends a script or function that waits for another shard. Returns false if there is none.
+    pub fn kill_waiting_script(&self, is_function: bool) -> bool {
+        self.scripts.copies.kill_waiting(is_function)
+    }
+
     /// Ends `script`, unless its writes could not be undone.
     pub(super) async fn stop_script(
         &self,
@@ -120,26 +147,26 @@ impl<F: Frontend> Service<F> {
         Ok(())
     }
 
-    /// Runs a script as a read at `now_ms`. Returns the keys that it read, if its client tracks
-    /// them, and its calls if it is speculative.
+    /// Runs a script as a read at `now_ms`. Also returns the keys that it read, if its client tracks
+    /// them.
     pub(super) fn run_read_script(
         &self,
         call: &Call<'_, F::Client>,
         variant: ReadOnlyVariant,
-        (now_ms, is_speculative): (u64, bool),
+        (now_ms, setting): (u64, Setting),
         reply: Writer<'_>,
-    ) -> (Vec<Vec<u8>>, Option<F::ScriptCalls>) {
+    ) -> (Vec<Vec<u8>>, ScriptEnd<F>) {
         let (engine, client) = (self.engine.borrow(), call.client);
         let params = self.frontend().read_params(client, call.command, call.db, now_ms);
         engine.begin_script_reads(client.tracks_reads(), variant.reason, client.script_caller());
-        let end = self.run_script(call, is_speculative, reply, |reply| {
+        let end = self.run_script(call, setting, reply, |reply| {
             engine.read(params, variant.command, call.args, reply)
         });
-        if end.stop_reason.is_some() && !is_speculative {
+        if end.stop_reason.is_some() && setting == Setting::Read {
             // A script that was stopped must not run again.
             engine.end_expiry_probe();
         }
-        (engine.end_script_reads(), end.calls)
+        (engine.end_script_reads(), end)
     }
 }
 
@@ -169,7 +196,7 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
     ) -> Vec<Vec<u8>> {
         let reply = Writer::new(output, call.client.protocol())
             .with_limit(self.accountant.output_bytes_max());
-        self.run_read_script(call, variant, (now_ms, false), reply).0
+        self.run_read_script(call, variant, (now_ms, Setting::Read), reply).0
     }
 
     fn is_running_script(&self) -> bool {
@@ -178,6 +205,10 @@ impl<F: Frontend> Scripts<F::Client> for Service<F> {
 
     fn running_script(&self) -> Option<RunningScript> {
         self.scripts.current.get()
+    }
+
+    fn has_waiting_script(&self) -> bool {
+        self.scripts.copies.killable_script().is_some()
     }
 
     fn allows_denied_script_commands(&self) -> bool {
@@ -206,6 +237,12 @@ impl<F: Frontend> ScriptControl for Control<F> {
         } else {
             StopReason::OutOfMemoryOnOnlyCopy
         });
+    }
+
+    fn withdraw(&self) -> bool {
+        let may_withdraw = self.0.upgrade().filter(|it| it.scripts.may_withdraw.get());
+        let service = may_withdraw.filter(|_| !self.was_stopped());
+        service.inspect(|it| it.scripts.stop(StopReason::Withdrawn)).is_some()
     }
 
     fn was_stopped(&self) -> bool {

@@ -19,7 +19,7 @@ use quoris_shard_api::{
     ClientId, Frontend, LockSubject, ShardEvent, Transactions, Unresolved, Writes as _,
 };
 use quoris_topology::health::StuckLock;
-use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult, SendCall};
+use quoris_transactions::coordinator::{CopyError, CopyJob, CopyResult, SendRequest};
 use quoris_transactions::locks::{Access, LockedKey, Owner};
 use quoris_transactions::participant::{
     Lock, Origin, Output, Participant, Resolution, Step, StepReply, TICK_INTERVAL, watchers,
@@ -149,9 +149,9 @@ impl<F: Frontend> Transactions<F::Client> for Service<F> {
         self: Rc<Self>,
         clients: Vec<Rc<F::Client>>,
         job: CopyJob,
-        send_call: SendCall,
+        send_request: SendRequest,
     ) -> LocalBoxFuture<'static, Result<CopyResult, CopyError>> {
-        Box::pin(self.run_copy_job(clients, job, send_call))
+        Box::pin(self.run_copy_job(clients, job, send_request))
     }
 }
 

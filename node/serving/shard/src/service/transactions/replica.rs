@@ -42,6 +42,7 @@ impl<F: Frontend> Replica for Service<F> {
         (origin, id): (Origin, TransactionId),
         lock: &Lock,
         locks: &LockSet,
+        is_extension: bool,
         follows_barrier: bool,
     ) -> Checked<Option<Reading>> {
         self.check_ownership(lock, locks)?;
@@ -55,6 +56,9 @@ impl<F: Frontend> Replica for Service<F> {
         let mut valid_until_ms = u64::MAX;
         for key in LockedKey::decode_all(&lock.keys) {
             match engine.next_expiry_ms(key.db, key.name) {
+                Some(at_ms) if at_ms <= time_ms && is_extension => {
+                    return Err(reply(Status::Expired));
+                }
                 Some(at_ms) if at_ms <= time_ms && time_ms > applied_ms => return Ok(None),
                 Some(at_ms) if key.mode == Mode::Shared => {
                     valid_until_ms = valid_until_ms.min(at_ms)
@@ -280,6 +284,10 @@ impl<F: Frontend> Service<F> {
     fn check_ownership(&self, lock: &Lock, locks: &LockSet) -> Checked {
         let (engine, cluster) = (self.engine.metadata(), self.shard.cluster());
         let (placement, keys) = (engine.placement(), || LockedKey::decode_all(&lock.keys));
+        let has_slot_ranges = || {
+            cluster.view.topology().slot_bounds(cluster.view.shard_id()) == lock.slot_ranges
+                && !(self.is_handing_over() || placement.is_relocating())
+        };
         let is_available = self.accepts_writes()
             && self.shard.can_serve()
             && !(lock.writes
@@ -288,6 +296,7 @@ impl<F: Frontend> Service<F> {
             && !(lock.writes && self.accountant.must_wait_for_disk(0))
             && placement.colocation().version == lock.colocation_version
             && locks.slots().all(|slot| cluster.owns(slot) && self.serves(slot))
+            && (lock.slot_ranges.is_empty() || has_slot_ranges())
             && (placement.is_plain() || keys().all(|key| !placement.is_blocked(key.db, key.name)));
         if !is_available {
             Err(reply(Status::Unavailable))

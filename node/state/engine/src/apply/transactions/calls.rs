@@ -99,7 +99,7 @@ impl Scratch {
             let (mark, indexes) = (reply.mark(), command.key_indexes(&args));
             let (result, effects) = match indexes[..] {
                 [index]
-                    if !command.is_write()
+                    if let Run::Read(handler) = command.run
                         && !clones.values.contains_key(&(db, args[index].to_vec())) =>
                 {
                     let params = ReadParams {
@@ -109,15 +109,26 @@ impl Scratch {
                         seed,
                         updates_access: false,
                     };
-                    let cx = ReadCx { in_script: call.in_script, ..source.read_cx(params) };
-                    ((&cx).run(call.time_ms, command, args, &mut reply), CallEffects::default())
+                    let RemoteCall { time_ms: now_ms, in_script, .. } = *call;
+                    let cx = ReadCx {
+                        now_ms,
+                        expiry_cutoff_ms: now_ms,
+                        in_script,
+                        ..source.read_cx(params)
+                    };
+                    (handler(&cx, args, &mut reply), CallEffects::default())
                 }
                 _ => {
                     let budget_bytes = limits.grown_bytes.saturating_sub(clones.grown_bytes);
                     self.begin(source.settings(), stamp, &inputs, budget_bytes, None);
                     let entry = self.entry.as_mut().expect("the keys have been loaded");
                     entry.has_script_written = call.in_script;
-                    let keys = ScratchKeys { engine: self.engine.get_mut(), entry, db };
+                    let keys = ScratchKeys {
+                        engine: self.engine.get_mut(),
+                        entry,
+                        db,
+                        in_script: call.in_script,
+                    };
                     let (result, mut effects) = run_on_clones(
                         (source, clones),
                         keys,

@@ -22,7 +22,10 @@ pub use self::scratch::Scratch;
 pub(crate) use self::scratch::ScratchKeys;
 use crate::apply::engine::{Engine, EntryApplier, ReadParams};
 use crate::apply::sessions::{REPLY_BYTES_MAX, RequestId, SessionChange};
-pub use crate::command::copies::{Abandonment, Change, CopiedKey, CopyHost, RemoteCall};
+pub use crate::command::copies::{
+    Abandonment, Change, CopiedKey, CopyHost, Fallback, RemoteCall, ShardRequest, ShardResponse,
+    UndeclaredKey,
+};
 use crate::command::effects::Effect;
 pub use crate::command::list::{CommandList, PartCommand};
 use crate::command::{Command, Run};

@@ -10,15 +10,15 @@ use core::cell::RefCell;
 use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_types::Term;
 
-use super::{Abandonment, Change, CommandList, CopiedKey, CopyHost};
+use super::{Abandonment, Change, CommandList, CopiedKey, CopyHost, Fallback};
 use crate::apply::engine::{Engine, ReadParams, Seeds, Stamp, finish_reply};
 use crate::apply::speculation::SpeculativeEntry;
 use crate::command::context::ReadCx;
 use crate::command::copies::{Copies, LocalKeys};
 use crate::command::effects::{Effect, Interests};
-use crate::command::scripting::{Caller, ReadOnlyReason, ScriptCache, ScriptHost, Sha};
+use crate::command::scripting::{Caller, ScriptCache, ScriptHost, Sha};
 use crate::command::spec::{Flags, Group, ScriptRole};
-use crate::command::{Args, Command};
+use crate::command::{Args, Command, Run};
 use crate::commands::copies::{self, STORE};
 use crate::commands::scripts::effects::PUBLISH;
 use crate::error::{OUT_OF_MEMORY, Result};
@@ -36,6 +36,7 @@ pub(crate) struct ScratchKeys<'a> {
     pub(crate) engine: &'a mut Engine,
     pub(crate) entry: &'a mut SpeculativeEntry,
     pub(crate) db: u16,
+    pub(crate) in_script: bool,
 }
 
 impl ScratchKeys<'_> {
@@ -46,8 +47,7 @@ impl ScratchKeys<'_> {
 
 impl LocalKeys for ScratchKeys<'_> {
     fn view<T>(&self, read: impl FnOnce(&ReadCx<'_>) -> T) -> T {
-        let in_script = self.entry.has_script_written;
-        read(&ReadCx { in_script, ..self.engine.read_cx(self.params(0)) })
+        read(&ReadCx { in_script: self.in_script, ..self.engine.read_cx(self.params(0)) })
     }
 
     fn run(
@@ -58,9 +58,13 @@ impl LocalKeys for ScratchKeys<'_> {
         reply: &mut Writer<'_>,
     ) -> Result {
         self.engine.last_stamp.now_ms = time_ms;
-        if !command.is_write() {
+        if let Run::Read(handler) = command.run {
             let seed = self.entry.script_rng.next_u64();
-            return self.engine.read(self.params(seed), command, args, reply);
+            if !self.in_script {
+                return self.engine.read(self.params(seed), command, args, reply);
+            }
+            let cx = ReadCx { in_script: true, ..self.engine.read_cx(self.params(seed)) };
+            return handler(&cx, args, reply);
         }
         // A copy that a shard returns has no other limit.
         if command.spec.flags.has(Flags::INTERNAL) && command.spec.group == Group::Generic {
@@ -78,6 +82,17 @@ impl LocalKeys for ScratchKeys<'_> {
         }
         result
     }
+
+    fn load(&mut self, key: &CopiedKey<impl AsRef<[u8]>>) -> usize {
+        let (name, mut payload) = (key.name.as_ref(), CommandList::default());
+        let command = if key.remote_bytes.is_some() { "set" } else { STORE.spec.name };
+        let args = [command.as_bytes(), name, key.copy.as_ref()];
+        encode_command(payload.next(key.db, Protocol::Resp2), args.into_iter());
+        self.engine.last_stamp.now_ms = key.time_ms;
+        let failure_count = self.entry.run_unrecorded(self.engine, &payload.into_bytes());
+        assert_eq!(failure_count, Some(0), "another node has encoded the copy");
+        self.engine.key_bytes(key.db, name)
+    }
 }
 
 impl Scratch {
@@ -92,9 +107,8 @@ impl Scratch {
         self.engine.borrow().keyspace.hasher().seed()
     }
 
-    /// Loads the keys, which are in the order of their databases and names. Remote ones need a
-    /// `host`. Commands without keys get the time of `stamp`. All commands together may allocate
-    /// `budget_bytes`.
+    /// Loads the keys. Remote and undeclared ones need a `host`. Commands without keys get the time of
+    /// `stamp`. All commands together may allocate `budget_bytes`.
     pub fn begin(
         &mut self,
         settings: &Settings,
@@ -110,27 +124,14 @@ impl Scratch {
         let now_ms = keys.iter().map(|key| key.time_ms).fold(stamp.now_ms, u64::min);
         let stamp = Stamp { now_ms, ..stamp };
         engine.last_stamp = stamp;
-        let mut entry = engine.begin_entry(stamp, Interests::default());
-        for key in keys {
-            let name: &[u8] = match (key.remote_bytes, key.copy.as_ref()) {
-                (Some(_), _) => b"SET",
-                (None, []) => continue,
-                (None, _) => STORE.spec.name.as_bytes(),
-            };
-            let mut payload = CommandList::default();
-            let args = [name, key.name.as_ref(), key.copy.as_ref()];
-            encode_command(payload.next(key.db, Protocol::Resp2), args.into_iter());
-            let failure_count = entry.run_payload(&payload.into_bytes());
-            assert_eq!(failure_count, Ok(0), "another node has encoded the copy");
-        }
-        entry.finish();
-        let bytes_of = |key: &CopiedKey<_>| engine.key_bytes(key.db, AsRef::as_ref(&key.name));
-        let copies = Copies::new(keys, bytes_of, default_time_ms, budget_bytes, host);
-        engine.scripting.copies = Some(Rc::new(copies));
         let interests = Interests { touched: true, notifications: true, script_reads: false };
         // A script that is stopped discards all results, so nothing is undone.
         let mut entry = SpeculativeEntry::begin(engine, Term(0), stamp, interests, budget_bytes, 0);
         entry.with_applier(engine, |applier| applier.effects.budget = Some(budget_bytes as u64));
+        let copies = Copies::new(default_time_ms, budget_bytes, host);
+        let mut local = ScratchKeys { engine, entry: &mut entry, db: 0, in_script: false };
+        keys.iter().for_each(|key| copies.load(&mut local, key));
+        engine.scripting.copies = Some(Rc::new(copies));
         self.entry = Some(entry);
     }
 
@@ -152,27 +153,27 @@ impl Scratch {
         let (copies, spec) = (self.copies(), &command.spec);
         let entry = self.entry.as_mut().expect("the keys have been loaded");
         let is_script = spec.group == Group::Scripting && !spec.flags.has(Flags::INTERNAL);
-        copies.begin_command(db, command, &args);
-        if is_script && command.is_write() {
-            return entry.run(&self.engine, (db, caller), command, args, reply);
-        }
-        entry.has_script_written = false;
-        let (mut keys, mark) =
-            (ScratchKeys { engine: self.engine.get_mut(), entry, db }, reply.mark());
+        let mut keys = ScratchKeys { engine: self.engine.get_mut(), entry, db, in_script: false };
+        keys.view(|cx| copies.begin_command(cx, command, &args));
         if is_script {
-            keys.engine.begin_script_reads(false, ReadOnlyReason::Declared, caller);
-            return keys.run(copies.script_time_ms(), command, args, reply);
+            // A read could not add undeclared keys to the engine.
+            let is_variant = |it: &Command| it.spec.name == spec.name;
+            let mut all = crate::commands::all().take_while(|_| !command.is_write());
+            let write = all.find(|it| it.spec.read_variant.is_some_and(is_variant));
+            entry.is_script_read_only = !command.is_write();
+            return entry.run(&self.engine, (db, caller), write.unwrap_or(command), args, reply);
         }
+        keys.entry.has_script_written = false;
+        let mark = reply.mark();
         // A move can bring a value to another shard.
         keys.entry.is_denyoom |=
             command.is_write() && (spec.flags.has(Flags::DENYOOM) || spec.key_specs[1].is_some());
         finish_reply(copies.run(&mut keys, command, args, reply), mark, reply)
     }
 
-    /// Sets whether the following commands could also run on the leader of their shard. They are then
-    /// declined if they need more than the copies.
-    pub fn set_may_decline(&self, may_decline: bool) {
-        self.copies().may_decline.set(may_decline);
+    /// Applies to the following commands.
+    pub fn set_fallback(&self, fallback: Fallback) {
+        self.copies().fallback.set(fallback);
     }
 
     /// Why the results so far must be discarded, if they must.
@@ -208,15 +209,17 @@ impl Scratch {
                 _ => {}
             }
         }
-        for (index, key) in keys.iter().enumerate() {
-            let id @ (db, name) = (key.db, key.name.as_ref());
+        let undeclared = state.undeclared.take();
+        let keys = keys.iter().map(CopiedKey::as_slices);
+        for (index, key) in keys.chain(undeclared.iter().map(CopiedKey::as_slices)).enumerate() {
+            let id @ (db, name) = (key.db, key.name);
             let entry = engine.keyspace.find(db, name);
             // Changes such as those to consumer groups do not count as touching a key.
             if key.may_change
                 && !state.is_remote(index)
                 && effects.changes > 0
                 && let copy = copies::encode(entry)
-                && (touched.contains(&id) || copy != key.copy.as_ref())
+                && (touched.contains(&id) || copy != key.copy)
             {
                 let mut args = alloc::vec![STORE.spec.name.as_bytes(), name, &copy];
                 args.extend(events.get(&id).into_iter().flatten().map(String::as_bytes));

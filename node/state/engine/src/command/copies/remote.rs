@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use quoris_resp::encoded::{bulk, elements, integer, is_error, is_null};
 use quoris_resp::{Protocol, Writer, encode_command};
 
-use super::{Abandonment, Change, Copies, KeyUse, LocalKeys, RemoteCall};
+use super::{Abandonment, Change, Copies, Fallback, KeyUse, LocalKeys, RemoteCall, ShardRequest};
 use crate::command::growth::MemoryGrowth;
 use crate::command::list::CommandList;
 use crate::command::spec::{AcrossShards, Inspection, KeyAccess, KeyMerge, Traits};
@@ -48,7 +48,7 @@ impl Copies {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
-        if self.may_decline.get() || self.is_abandoned() {
+        if self.fallback.get() == Fallback::Preferred || self.is_abandoned() {
             return self.abandon_command(Abandonment::Declined, reply);
         }
         let spec = &command.spec;
@@ -63,8 +63,8 @@ impl Copies {
         let Some(&largest) = needed.iter().max_by_key(|at| self.stored_bytes(**at)) else {
             return local.run(time_ms, command, args, reply);
         };
-        let key = &self.keys[largest];
-        let is_beside = |at: usize| self.is_remote(at) && self.keys[at].shard == key.shard;
+        let key = self.key(largest);
+        let is_beside = |at: usize| self.is_remote(at) && self.key(at).shard == key.shard;
         let has_one_database = command.target_database(&args).is_none();
         if has_one_database && uses.iter().all(|(at, _)| is_beside(*at)) {
             return self.call(local, (largest, time_ms), &BTreeSet::new(), args, reply);
@@ -79,7 +79,7 @@ impl Copies {
             uses.iter().map(|it| it.0).filter(|at| !needed.contains(at)).collect();
         let input_bytes = |at: &usize| {
             local.view(|cx| {
-                cx.keyspace.find(cx.db, &self.keys[*at].name).map_or(0, Entry::memory_bytes)
+                cx.keyspace.find(cx.db, &self.key(*at).name).map_or(0, Entry::memory_bytes)
             })
         };
         if has_one_database
@@ -97,7 +97,7 @@ impl Copies {
 
     /// The command succeeds, so that the statistics count no error for a discarded attempt.
     #[expect(clippy::unnecessary_wraps, reason = "it is the result of the command")]
-    fn abandon_command(&self, reason: Abandonment, reply: &mut Writer<'_>) -> Result {
+    pub(super) fn abandon_command(&self, reason: Abandonment, reply: &mut Writer<'_>) -> Result {
         self.abandon(reason);
         reply.null();
         Ok(())
@@ -112,22 +112,25 @@ impl Copies {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
-        let key = &self.keys[index];
+        let key = self.key(index);
         key.call_count.update(|count| count + 1);
         let calls_max = CALLS_BEFORE_COPY_MIN.max(key.bytes.get() / CALL_COST_BYTES);
-        if key.call_count.get() > calls_max && key.bytes.get() <= self.spare_bytes {
+        if key.call_count.get() > calls_max && key.bytes.get() <= self.spare_bytes.get() {
             return self.abandon_command(Abandonment::NeedsCopies([index].into()), reply);
         }
         let mut list = CommandList::default();
         let out = list.next(key.db, reply.protocol());
-        for name in inputs.iter().map(|at| &self.keys[*at].name[..]) {
+        let mut inputs: Vec<_> = inputs.iter().map(|at| self.key(*at)).collect();
+        inputs.sort_by(|first, second| first.name.cmp(&second.name));
+        for input in inputs {
+            let name = &input.name[..];
             let copy = local.view(|cx| copies::encode(cx.keyspace.find(cx.db, name)));
             encode_command(out, [STORE.spec.name.as_bytes(), name, &copy].into_iter());
         }
         encode_command(out, args.from(0));
         let (commands, in_script) = (list.into_bytes(), local.view(|cx| cx.in_script));
         let call = RemoteCall { shard: key.shard, commands, time_ms, in_script };
-        let response = self.host.as_ref().and_then(|host| host.call(call)).unwrap_or_default();
+        let response = self.request(ShardRequest::Call(call)).unwrap_or_default().reply;
         let [answer, write, growth, stores] = elements(&response).collect::<Vec<_>>()[..] else {
             return self.abandon_command(Abandonment::Declined, reply);
         };
@@ -144,13 +147,7 @@ impl Copies {
                 result.clone().and_then(|()| local.run(time_ms, &STORE, store.args, discarded));
         });
         result?;
-        if is_error(answer) {
-            return Err(CommandError::text(
-                String::from_utf8_lossy(&answer[1..answer.len() - 2]).into(),
-            ));
-        }
-        reply.raw(answer);
-        Ok(())
+        forward_reply(answer, reply)
     }
 
     /// Returns `None` unless the command can be divided by key.
@@ -252,9 +249,9 @@ impl Copies {
     }
 
     /// It needs no call, because a placeholder exists as long as its key does.
-    fn exists(&self, local: &impl LocalKeys, name: &[u8]) -> bool {
+    pub(super) fn exists(&self, local: &impl LocalKeys, name: &[u8]) -> bool {
         local.view(|cx| {
-            let time_ms = self.find(cx.db, name).map_or(0, |at| self.keys[at].time_ms);
+            let time_ms = self.find(cx.db, name).map_or(0, |at| self.key(at).time_ms);
             let entry = cx.keyspace.find(cx.db, name);
             entry.is_some_and(|it| it.expire_at_ms().is_none_or(|at_ms| at_ms > time_ms))
         })
@@ -275,4 +272,15 @@ impl Copies {
         });
         result.map(|()| answer)
     }
+}
+
+/// Writes the reply of a shard, or returns its error.
+pub(super) fn forward_reply(answer: &[u8], reply: &mut Writer<'_>) -> Result {
+    if is_error(answer) {
+        return Err(CommandError::text(
+            String::from_utf8_lossy(&answer[1..answer.len() - 2]).into(),
+        ));
+    }
+    reply.raw(answer);
+    Ok(())
 }

@@ -49,6 +49,25 @@ pub(crate) trait Backend {
     /// Returns the error for write commands, if they are not allowed.
     fn write_rejection(&self) -> Option<CommandError>;
 
+    /// Whether the writes of the request so far can be undone.
+    fn can_undo(&self) -> bool {
+        true
+    }
+
+    /// Executes a read command on the keys of a transaction across shards.
+    ///
+    /// # Errors
+    /// Returns the command's error.
+    fn read_copies(
+        &mut self,
+        _copies_and_db: (&Copies, u16),
+        _: &'static Command,
+        _: Args<'_>,
+        _: &mut Writer<'_>,
+    ) -> Result {
+        unreachable!("scripts on copies run in an entry")
+    }
+
     /// Returns whether the memory limits allow a write command to run.
     fn admits(&mut self, command: &Command, args: &Args<'_>) -> bool;
 
@@ -102,9 +121,10 @@ impl<W: Backend> Dispatcher<W> {
         parameters: &ScriptParams<'_>,
     ) -> Self {
         let seed = backend.next_random();
+        let version = backend.engine_version();
         let (slots, hooks) = backend.view(db, 0, |cx| {
             let hooks = cx.scripting.hooks.clone().filter(|hooks| hooks.is_observing());
-            (SlotRestriction::new(cx, parameters.keys(), hooks.as_ref()), hooks)
+            (SlotRestriction::new(cx, parameters.keys(), hooks.as_ref(), version), hooks)
         });
         Dispatcher { backend, db, seed, slots, caller, hooks }
     }
@@ -124,7 +144,9 @@ impl<W: Backend> Dispatcher<W> {
             target => Ok(target),
         });
         let target = target.inspect_err(|error| {
-            if !self.view(|cx| cx.scripting.copies.as_ref().is_some_and(|it| it.is_abandoned())) {
+            let is_abandoned =
+                |cx: &ReadCx<'_>| cx.scripting.copies.as_ref().is_some_and(|it| it.is_abandoned());
+            if !(self.slots.is_withdrawn() || self.view(is_abandoned)) {
                 self.hooks.iter().for_each(|hooks| hooks.on_rejected(&args, error));
             }
         })?;
@@ -145,6 +167,10 @@ impl<W: Backend> Dispatcher<W> {
     }
 
     fn resolve_and_check(&self, cx: &ReadCx<'_>, args: &Args<'_>) -> Result<CallTarget> {
+        // The interpreter notices the stop only after some instructions.
+        if self.slots.is_withdrawn() {
+            return Err(NOT_ALLOWED);
+        }
         let check_permissions = || match &self.caller {
             None => Ok(()),
             Some(caller) => caller.check(&cx.scripting.catalog(), args),
@@ -161,7 +187,7 @@ impl<W: Backend> Dispatcher<W> {
         let found = rules::resolve_call(cx, self.backend.engine_version(), args)?;
         check_permissions()?;
         let Some(command) = found else {
-            cx.scripting.copies.as_deref().map_or(Ok(()), Copies::decline_if_possible)?;
+            cx.scripting.copies.as_deref().map_or(Ok(()), Copies::prepare_node_command)?;
             cx.probe_all_keys();
             return Ok(CallTarget::Node);
         };
@@ -170,7 +196,7 @@ impl<W: Backend> Dispatcher<W> {
         {
             return Err(rejection);
         }
-        self.slots.check(cx, command, args)?;
+        self.slots.check(cx, command, args, || self.backend.can_undo())?;
         command.check_slots(cx.keyspace, cx.db, args)?;
         if !command.is_write() {
             cx.probe_keys(command, args);
@@ -188,11 +214,11 @@ impl<W: Backend> Dispatcher<W> {
             Run::Write(..) => self.backend.write(self.db, command, args, reply),
             Run::Read(handler) => {
                 self.backend.track_read(command, &args);
+                if let Some(copies) = self.view(|cx| cx.scripting.copies.clone()) {
+                    return self.backend.read_copies((&copies, self.db), command, args, reply);
+                }
                 let seed = self.backend.next_random();
-                self.backend.view(self.db, seed, |mut cx| match &cx.scripting.copies {
-                    None => handler(cx, args, reply),
-                    Some(copies) => copies.run(&mut cx, command, args, reply),
-                })
+                self.backend.view(self.db, seed, |cx| handler(cx, args, reply))
             }
             Run::Script(_) | Run::Container(_) | Run::Node => Err(NOT_ALLOWED),
         }

@@ -18,6 +18,12 @@ pub trait ScriptControl {
     /// of its request if that is possible. It yields, so the engine must not be borrowed.
     fn roll_back(&self);
 
+    /// Stops the running script so that its request is undone, and submitted again as a transaction
+    /// across shards. Returns false, and does nothing, if its client cannot do that.
+    fn withdraw(&self) -> bool {
+        false
+    }
+
     /// Returns whether the script that has just ended was stopped by the node.
     fn was_stopped(&self) -> bool;
 }
@@ -42,6 +48,10 @@ pub trait ScriptHooks {
     fn on_cross_slot_call(&self, _db: u16, _keys: [&[u8]; 2], error: CommandError) -> CommandError {
         error
     }
+
+    /// Called on a single shard, once for each script of a standalone client that would be a
+    /// transaction on several. A rule for `keys` would avoid that.
+    fn on_cross_slot_script(&self, _db: u16, _keys: [&[u8]; 2]) {}
 
     fn before_command(&self, args: &Args<'_>, db: u16);
 

@@ -37,7 +37,7 @@ pub use caller::{ACL_DENIED_PREFIX, Caller};
 pub(crate) use calls::{Backend, Dispatcher, ReadDispatcher, ReadScriptState, insert_keys};
 pub use hooks::{ReadOnlyReason, ScriptControl, ScriptHooks};
 pub use rules::{NO_REPLICAS, rejections};
-pub(crate) use rules::{NO_WRITES, READ_ONLY_REPLICA};
+pub(crate) use rules::{NO_WRITES, READ_ONLY_REPLICA, WRITE_SCRIPT_IN_RO_COMMAND};
 pub use sha::Sha;
 pub use shebang::ScriptFlags;
 
@@ -253,7 +253,7 @@ pub(crate) struct Scripting {
     pub reads: ReadScriptState,
     /// Bytes that scripts may have allocated since the node last admitted them. Not replicated.
     pub(crate) unchecked_bytes: Cell<usize>,
-    /// Present if the engine holds only copies of the keys that its scripts declare.
+    /// Present if the engine holds only copies of the keys of a transaction across shards.
     pub copies: Option<Rc<Copies>>,
     /// All commands, including those outside the engine.
     catalog: OnceCell<Rc<CommandCatalog>>,

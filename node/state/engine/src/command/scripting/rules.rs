@@ -7,10 +7,11 @@ use core::cell::Cell;
 
 use quoris_types::Slot;
 use quoris_types::colocation::PREFIX_BYTES_MAX;
+use quoris_types::version::SHARDING;
 
 use super::ScriptHooks;
 use crate::command::context::ReadCx;
-use crate::command::copies::Copies;
+use crate::command::copies::{Copies, reads_all_shards};
 use crate::command::spec::{Arg, ArgKind, Flags, Traits};
 use crate::command::{Args, Command, Run, find_subcommand};
 use crate::commands::check_sort_pattern_slots;
@@ -32,6 +33,8 @@ pub mod rejections {
 
 pub(crate) const NO_WRITES: CommandError =
     CommandError::fixed("ERR Write commands are not allowed from read-only scripts.");
+pub(crate) const WRITE_SCRIPT_IN_RO_COMMAND: CommandError =
+    CommandError::fixed("ERR Can not execute a script with write flag using *_ro command.");
 const OTHER_SLOT: CommandError =
     CommandError::fixed("ERR Script attempted to access keys that do not hash to the same slot");
 const UNDECLARED_KEY: CommandError = CommandError::fixed(
@@ -104,8 +107,9 @@ fn is_denied(cx: &ReadCx<'_>, Command { spec, .. }: &Command) -> bool {
 /// keys, so that is the only slot the script may access. If they have different slots, which only
 /// the standalone port allows, it may access only those keys.
 ///
-/// For a standalone client, a call outside that slot is also reported to the node. That includes a
-/// single shard, so that an operator learns of it before adding a second one.
+/// A standalone client's script that needs more is *withdrawn*: its request is undone, and runs again
+/// on [copies](Copies), where it may access any key. What is refused there too is reported to the node.
+/// A single shard reports both cases, so that an operator learns of them before adding a second one.
 #[derive(Default)]
 pub(super) struct SlotRestriction {
     /// The slot of the declared keys.
@@ -118,6 +122,11 @@ pub(super) struct SlotRestriction {
     /// False on a single shard once there is nothing more to report.
     is_checked: Cell<bool>,
     standalone: Option<StandaloneScript>,
+    /// It may run as a transaction across shards with undeclared keys.
+    may_span_shards: bool,
+    /// It needs such a transaction. On a single shard it then continues.
+    spans_shards: Cell<bool>,
+    is_multi_shard: bool,
 }
 
 /// The context for reporting a call outside the declared slot.
@@ -141,6 +150,7 @@ impl SlotRestriction {
         cx: &ReadCx<'_>,
         keys: impl Iterator<Item = &'a [u8]> + Clone,
         hooks: Option<&Rc<dyn ScriptHooks>>,
+        engine_version: u32,
     ) -> Self {
         let hooks = hooks.filter(|hooks| hooks.has_standalone_client());
         if !cx.settings.multi_shard && hooks.is_none() {
@@ -153,7 +163,11 @@ impl SlotRestriction {
         };
         let first = first.unwrap_or_default();
         let is_outside = |key| declared != Some(placement.colocation().slot_of(cx.db, key));
-        let has_several_slots = keys.clone().skip(1).any(is_outside);
+        let outside = keys.clone().skip(1).find(|key| is_outside(key));
+        let (has_several_slots, is_multi_shard) = (outside.is_some(), cx.settings.multi_shard);
+        if let Some((hooks, key)) = hooks.zip(outside).filter(|_| !is_multi_shard) {
+            hooks.on_cross_slot_script(cx.db, [first, key]);
+        }
         let is_cross_slot = cx.scripting.copies.is_some() || has_several_slots;
         // If only its transaction spans shards, the rule must cover keys that are not known here.
         let prefix = if is_cross_slot == has_several_slots { first } else { b"" };
@@ -162,6 +176,9 @@ impl SlotRestriction {
             only_keys: is_cross_slot.then(|| (cx.db, keys.map(<[u8]>::to_vec).collect())),
             precedes_rule_change: placement.is_blocked(cx.db, first),
             is_checked: Cell::new(true),
+            may_span_shards: hooks.is_some() && engine_version >= SHARDING,
+            spans_shards: Cell::new(has_several_slots && !is_multi_shard),
+            is_multi_shard,
             standalone: hooks.map(|hooks| StandaloneScript {
                 hooks: Rc::clone(hooks),
                 db: cx.db,
@@ -170,20 +187,53 @@ impl SlotRestriction {
         }
     }
 
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.is_multi_shard && self.spans_shards.get()
+    }
+
     /// # Errors
     /// With several shards, returns Redis's error if a key is outside the declared slot, and
-    /// `TRYAGAIN` if its colocation rule is being changed.
-    pub(super) fn check(&self, cx: &ReadCx<'_>, command: &Command, args: &Args<'_>) -> Result {
-        if !self.is_checked.get() {
+    /// `TRYAGAIN` if its colocation rule is being changed. The script may also have been withdrawn.
+    pub(super) fn check(
+        &self,
+        cx: &ReadCx<'_>,
+        command: &Command,
+        args: &Args<'_>,
+        can_undo: impl Fn() -> bool,
+    ) -> Result {
+        let runs_on_copies = || {
+            self.may_span_shards
+                && (!command.has_unnamed_keys(args) || reads_all_shards(command, args).is_some())
+        };
+        let spans_shards = self.spans_shards.get() || cx.scripting.copies.is_some();
+        if !self.is_checked.get() || spans_shards && runs_on_copies() {
             return Ok(());
         }
+        let withdraw = || {
+            let control = cx.scripting.control.as_ref().filter(|_| runs_on_copies() && can_undo());
+            self.spans_shards.set(control.is_some_and(|it| it.withdraw()));
+            self.spans_shards.get()
+        };
         let Some(Violation { mut error, key }) = self.find_violation(cx, command, args) else {
             let is_blocked = |index, _| cx.keyspace.placement().is_blocked(cx.db, args.get(index));
-            let must_wait = cx.settings.multi_shard
+            let must_wait = self.is_multi_shard
                 && !self.precedes_rule_change
                 && command.find_key(args, is_blocked).is_some();
-            return if must_wait { Err(RULE_CHANGING) } else { Ok(()) };
+            return if must_wait {
+                Err(RULE_CHANGING).inspect_err(|_| _ = withdraw())
+            } else {
+                Ok(())
+            };
         };
+        match &self.standalone {
+            Some(_) if self.is_multi_shard && withdraw() => return Err(error),
+            Some(script) if !self.is_multi_shard && runs_on_copies() => {
+                script.hooks.on_cross_slot_script(cx.db, [&script.prefix, key]);
+                self.spans_shards.set(true);
+                return Ok(());
+            }
+            _ => {}
+        }
         cx.scripting.copies.as_deref().map_or(Ok(()), Copies::decline_if_possible)?;
         // No rule covers several databases.
         if let Some(script) = self.standalone.as_ref().filter(|script| script.db == cx.db)
@@ -191,9 +241,9 @@ impl SlotRestriction {
             && command.target_database(args).is_none_or(|db| db == cx.db)
         {
             error = script.hooks.on_cross_slot_call(cx.db, [&script.prefix, key], error);
-            self.is_checked.set(cx.settings.multi_shard);
+            self.is_checked.set(self.is_multi_shard);
         }
-        if cx.settings.multi_shard { Err(error) } else { Ok(()) }
+        if self.is_multi_shard { Err(error) } else { Ok(()) }
     }
 
     fn find_violation<'a>(

@@ -11,6 +11,11 @@ use crate::error::{CommandError, Result};
 pub struct ScriptFlags(u8);
 
 impl ScriptFlags {
+    /// Whether the script has flags, and `no-writes` is not among them.
+    pub(crate) fn declares_writes(self) -> bool {
+        !self.has(ScriptFlags::NO_SHEBANG) && !self.has(ScriptFlags::NO_WRITES)
+    }
+
     pub const NONE: ScriptFlags = ScriptFlags(0);
     /// The script never writes.
     pub const NO_WRITES: ScriptFlags = ScriptFlags(1);

@@ -14,7 +14,7 @@ use crate::command::context::{ReadCx, ScriptCx};
 use crate::command::growth::MemoryGrowth;
 use crate::command::scripting::{
     NO_REPLICAS, READ_ONLY_REPLICA, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags,
-    ScriptHost, ScriptParams, Sha,
+    ScriptHost, ScriptParams, Sha, WRITE_SCRIPT_IN_RO_COMMAND,
 };
 use crate::command::spec::{
     AcrossShards, Arg, Flags, Group, ScriptRole, Spec, integer, key, string,
@@ -97,8 +97,6 @@ const EVALSHA_RO: Command = Command {
 
 const NO_SCRIPT: CommandError =
     CommandError::fixed("NOSCRIPT No matching script. Please use EVAL.");
-const WRITE_SCRIPT_IN_RO_COMMAND: CommandError =
-    CommandError::fixed("ERR Can not execute a script with write flag using *_ro command.");
 const SCRIPT_OOM: CommandError = CommandError::fixed(
     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
 );
@@ -193,8 +191,7 @@ pub(in crate::commands) fn run_as_read(
     reply: &mut Writer<'_>,
 ) -> Result {
     check_no_cluster_flag(cx.settings, script.flags)?;
-    let declares_flags = !script.flags.has(ScriptFlags::NO_SHEBANG);
-    if declares_flags && !script.flags.has(ScriptFlags::NO_WRITES) {
+    if script.flags.declares_writes() {
         match cx.scripting.reads.read_only_reason() {
             ReadOnlyReason::Declared => return Err(WRITE_SCRIPT_IN_RO_COMMAND),
             ReadOnlyReason::NotLeader => return Err(READ_ONLY_REPLICA),

@@ -1,18 +1,20 @@
 //! One attempt of a transaction, from its lock requests to its outcome.
 
+mod job;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_engine::error::WRONG_TYPE;
-use quoris_engine::transactions::RemoteCall;
 use quoris_proto::forwarding::step::Kind;
 use quoris_proto::forwarding::step_reply::Status;
-use quoris_proto::forwarding::{Call, Lock, Part, Step, StepReply, Unit};
+use quoris_proto::forwarding::{Lock, Part, Step, StepReply, Unit};
 use quoris_topology::ShardId;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use self::job::Caller;
+pub use self::job::{JobStep, Routes};
 use super::group::Group;
 use super::plan::{CopyError, CopyResult, Plan, Unmet};
 use super::request::{Request, Retry};
@@ -46,10 +48,20 @@ pub(super) enum Failure {
     Declined,
     /// The client needs the whole values of these keys, which have so many bytes.
     NeedsCopies(ClientId, Vec<(LockId, usize)>),
+    /// A script needs keys for which the other commands must be planned again.
+    NeedsKeys,
     /// See [`CopyError::Stopped`].
     Stopped(ClientId, usize, String),
     TooLarge,
     Rejected(String),
+}
+
+impl Failure {
+    /// Whether the next attempt starts with what this one has lacked.
+    pub(super) fn is_progress(&self) -> bool {
+        use Failure::{Conflict, Expired, NeedsCopies, NeedsKeys, TooLarge};
+        matches!(self, Conflict | Expired | NeedsCopies(..) | NeedsKeys | TooLarge)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,8 +118,11 @@ pub(super) struct Attempt {
     peers: Vec<Peer>,
     /// It has released grants while it waited for a slow shard, and asks for them again afterwards.
     has_released: bool,
-    /// Receives the response to the job's current call.
-    caller: Option<oneshot::Sender<Bytes>>,
+    caller: Option<Caller>,
+    /// When its job has started.
+    computing_since: Option<Instant>,
+    /// What the job may still load.
+    spare_bytes: usize,
     causal_time_ms: u64,
     reply_bytes_max: usize,
     pub(super) outputs: VecDeque<Output>,
@@ -131,11 +146,12 @@ impl Attempt {
             },
             ..requests[0].retry
         };
+        // The gateway holds the copies, their values, and the changes.
+        let copy_bytes_max = BYTES_MAX.min(limits.reply_bytes_max / 4);
         let reply_bytes_max = match retry.is_large {
             false => SMALL_BYTES_MAX,
             true if requests[0].copied.is_empty() => limits.reply_bytes_max,
-            // The gateway holds the copies, their values, and the changes.
-            true => BYTES_MAX.min(limits.reply_bytes_max / 4),
+            true => copy_bytes_max,
         };
         let mut attempt = Attempt {
             id,
@@ -150,6 +166,8 @@ impl Attempt {
             peers: shards.iter().map(|_| Peer::default()).collect(),
             has_released: false,
             caller: None,
+            computing_since: None,
+            spare_bytes: copy_bytes_max.max(SMALL_BYTES_MAX),
             causal_time_ms: 0,
             reply_bytes_max,
             outputs: VecDeque::new(),
@@ -160,6 +178,11 @@ impl Attempt {
 
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.phase, Phase::Committed | Phase::Failed(_) | Phase::Unknown)
+    }
+
+    /// The time from the start of its job to its latest step.
+    pub(super) fn computing_time(&self) -> Option<Duration> {
+        Some(self.step_at - self.computing_since?)
     }
 
     /// Whether the decision has not been sent, so that the coordinator may abort on its own.
@@ -214,9 +237,9 @@ impl Attempt {
             }
             (Phase::Draining(_), _) => self.release_grants(),
             (Phase::Computing, Status::Granted) => {
-                let caller = self.caller.take().expect("only a call is awaited");
-                // The job is dropped when the node stops.
-                let _ = caller.send(reply.data.unwrap_or_default());
+                self.peers[at].time_ms.get_or_insert(reply.time_ms);
+                let caller = self.caller.as_mut().expect("only a step of the job is awaited");
+                caller.replies.insert(at, reply.data.unwrap_or_default());
             }
             (Phase::Preparing, Status::Prepared | Status::Unlocked)
             | (Phase::Aborting(_), Status::Aborted) => {}
@@ -234,16 +257,6 @@ impl Attempt {
             _ => self.abort(self.failure_of(at, &reply, elapsed)),
         }
         self.advance(now);
-    }
-
-    pub(super) fn call(&mut self, call: RemoteCall, caller: oneshot::Sender<Bytes>, now: Instant) {
-        assert!(self.phase == Phase::Computing && self.caller.is_none(), "a job has one call");
-        let RemoteCall { shard, commands, time_ms, in_script } = call;
-        if commands.len() > BYTES_MAX {
-            return self.abort(Failure::TooLarge);
-        }
-        (self.caller, self.step_at) = (Some(caller), now);
-        self.request(shard, Kind::Call(Call { commands: commands.into(), time_ms, in_script }));
     }
 
     pub(super) fn on_computed(&mut self, result: Result<CopyResult, CopyError>, now: Instant) {
@@ -380,6 +393,9 @@ impl Attempt {
             match (&self.phase, self.plan.home) {
                 (Phase::Locking, _) => self.lock_or_compute(now),
                 (Phase::Draining(failure), _) => self.abort(failure.clone()),
+                (Phase::Computing, _) if let Some(caller) = self.caller.take() => {
+                    self.respond(caller)
+                }
                 (Phase::Preparing, Some(home)) => {
                     self.enter(Phase::Deciding);
                     let others = self.plan.shards.iter().enumerate();
@@ -420,15 +436,11 @@ impl Attempt {
             return;
         }
         let times_ms: Vec<_> = self.peers.iter().filter_map(|it| it.time_ms).collect();
-        let bounds = times_ms.iter().min().zip(times_ms.iter().max());
-        let differ = bounds.is_some_and(|(min, max)| max - min > TIME_DIFFERENCE_MS_MAX);
-        if differ && self.requests.iter().any(Request::writes) {
-            return self.abort(Failure::Rejected(TIMES_DIFFER.into()));
-        }
         match self.plan.compute(&self.requests, &times_ms) {
             Ok(None) => self.prepare(),
             Ok(Some(mut job)) => {
                 self.enter(Phase::Computing);
+                self.computing_since = Some(now);
                 let mut versions = self.peers.iter().map(|it| it.function_version);
                 job.function_version = versions.try_fold(0, |max, it| Some(it?.max(max)));
                 self.requests.iter_mut().for_each(|it| it.count_copies(&job.keys));
@@ -442,30 +454,44 @@ impl Attempt {
     }
 
     fn lock(&mut self, at: usize) -> Lock {
-        let (shard, first) = (&mut self.plan.shards[at], &self.requests[0]);
+        let (empty, shard) = (self.empty_lock(), &mut self.plan.shards[at]);
         let awaited = self.requests.iter().flat_map(Request::awaited_keys);
-        let client_if = |condition| if condition { first.options.client } else { 0 };
         let own = self.requests.iter().map(|it| (it.options.client, &it.options.watched));
         let all = own.chain(self.rivals.iter().map(|(client, shards)| (*client, shards)));
         let mut watchers = all.filter(|it| it.1.contains(&shard.id)).map(|it| it.0);
         Lock {
             keys: std::mem::take(&mut shard.keys).into(),
             reads: std::mem::take(&mut shard.reads.commands).into_bytes().into(),
+            watcher: watchers.next().unwrap_or(0),
+            other_watchers: watchers.collect(),
+            subscriptions: awaited.filter(|key| key.shard == shard.id).map(|key| key.id).collect(),
+            ..empty
+        }
+    }
+
+    /// What all its lock requests have in common.
+    fn empty_lock(&self) -> Lock {
+        let first = &self.requests[0];
+        let client_if = |condition| if condition { first.options.client } else { 0 };
+        Lock {
             colocation_version: first.colocation_version,
             acl_version: first.options.acl_version,
             writes: self.requests.iter().any(Request::writes),
             no_touch: first.options.no_touch,
             extra_time_ms: self.retry.extra_time.as_millis().try_into().unwrap_or(u32::MAX),
-            watcher: watchers.next().unwrap_or(0),
-            other_watchers: watchers.collect(),
             tracker: client_if(first.options.is_tracked),
             noloop_client: client_if(first.options.noloop),
-            subscriptions: awaited.filter(|key| key.shard == shard.id).map(|key| key.id).collect(),
             ..Lock::default()
         }
     }
 
     fn prepare(&mut self) {
+        let times_ms = self.peers.iter().filter_map(|it| it.time_ms);
+        let bounds = times_ms.clone().min().zip(times_ms.max());
+        let differ = bounds.is_some_and(|(min, max)| max - min > TIME_DIFFERENCE_MS_MAX);
+        if differ && self.requests.iter().any(Request::writes) {
+            return self.abort(Failure::Rejected(TIMES_DIFFER.into()));
+        }
         for (peer, shard) in self.peers.iter_mut().zip(&mut self.plan.shards) {
             peer.part = std::mem::take(&mut shard.part.commands).into_bytes().into();
         }

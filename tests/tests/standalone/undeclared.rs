@@ -1,0 +1,123 @@
+//! Scripts that access keys without declaring them. The differential tests compare their replies with
+//! those of Redis, and the simulation checks their isolation.
+//!
+//! With three shards, the keys `b`, `c` and `a` are on the first, the second and the third.
+
+use quoris_tests::client::info;
+use quoris_tests::wait;
+
+use super::Client;
+use super::shards::{connect, start};
+
+/// Encodes a script that declares `b`.
+fn eval(script: &str) -> String {
+    format!("EVAL \"{script}\" 1 b")
+}
+
+#[test]
+fn a_script_that_leaves_its_shard_runs_once_and_in_order() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 1);
+    // The write after the caught error could not be undone.
+    client.call("SETRANGE {b}large 100000 x");
+    let script = eval(
+        "redis.call('RPUSH', 'b', 'script') redis.pcall('INCR', 'a') \
+         return redis.call('APPEND', '{b}large', 'y')",
+    );
+    let replies =
+        client.call(&format!("RPUSH b first; {script}; RPUSH b last; LRANGE b 0 -1; GET a"));
+    assert_eq!(replies, "1; 100002; 3; [first script last]; 1");
+    let read = "EVAL_RO \"return redis.call('GET', 'a')\" 1 b";
+    assert_eq!(client.call(&format!("LLEN b; {read}; LLEN b")), "3; 1; 3");
+    assert_eq!(client.call(&format!("MULTI; LLEN b; {read}; EXEC")), "OK; QUEUED; QUEUED; [3 1]");
+    let stats = client.call("INFO errorstats");
+    assert!(!stats.contains("errorstat_"), "{stats}");
+}
+
+#[test]
+fn an_undeclared_key_after_an_irreversible_write_is_refused() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    client.call("SETRANGE b 100000 x");
+    let script = eval("redis.call('APPEND', 'b', 'y') return redis.call('GET', 'a')");
+    assert!(client.call(&script).contains("cluster-cli colocate"));
+    let replies =
+        client.call("MULTI; APPEND b y; EVAL_RO \"return redis.call('GET', 'a')\" 1 b; EXEC");
+    assert!(replies.contains("100003") && replies.contains("cluster-cli colocate"), "{replies}");
+}
+
+#[test]
+fn a_watched_key_is_checked_again_when_its_script_leaves_the_shard() {
+    let cluster = start(3, 1, &[]);
+    let (client, other) = (&mut connect(&cluster, 0), &mut connect(&cluster, 1));
+    let transaction = format!("MULTI; {}; EXEC", eval("return redis.call('INCR', 'a')"));
+    client.call("WATCH b");
+    assert_eq!(client.call(&transaction), "OK; QUEUED; [1]");
+    other.call("SET b 1");
+    assert_eq!(client.call(&transaction), "OK; QUEUED; [2]", "EXEC has ended the watch");
+    client.call("WATCH b");
+    other.call("SET b 2");
+    assert_eq!(client.call(&transaction), "OK; QUEUED; nil");
+}
+
+#[test]
+fn a_script_finds_and_deletes_many_keys() {
+    let cluster = start(3, 1, &["--script-time-limit", "0"]);
+    let client = &mut connect(&cluster, 0);
+    let create = "for i = 1, 2000 do redis.call('SET', 'job:' .. i, string.rep('x', 2000)) end \
+        return #redis.call('KEYS', 'job:*')";
+    assert_eq!(client.call(&format!("SET job:0 1; EVAL \"{create}\" 0; DBSIZE")), "OK; 2001; 2001");
+    let delete = "local page, count = {0}, 0 \
+        repeat page = redis.call('SCAN', page[1], 'COUNT', 500) \
+            if #page[2] > 0 then count = count + redis.call('DEL', unpack(page[2])) end \
+        until page[1] == '0' return {count, redis.call('DBSIZE')}";
+    assert_eq!(client.call(&format!("EVAL \"{delete}\" 0; DBSIZE")), "[2001 0]; 0");
+}
+
+/// Starts a script that continues with `rest` once the key `{c}go` exists, which it does not lock.
+fn start_waiting_script(client: &mut Client, observer: &mut Client, rest: &str) {
+    let started = observer.call("INFO commandstats");
+    client.send(&eval(&format!("repeat until redis.call('KEYS', '{{c}}go')[1] {rest}")));
+    wait::until("the script has started", || {
+        let stats = observer.call("INFO commandstats");
+        (stats.contains("cmdstat_keys") && stats != started).then_some(())
+    });
+}
+
+#[test]
+fn a_script_does_not_see_a_field_that_others_have_seen_expire() {
+    let cluster = start(3, 1, &["--script-time-limit", "0"]);
+    let (client, other) = (&mut connect(&cluster, 0), &mut connect(&cluster, 1));
+    other.call("DEBUG SET-ACTIVE-EXPIRE 0; HSET {b}hash kept 1 field 1");
+    start_waiting_script(client, other, "return redis.call('HGETALL', '{b}hash')");
+    other.call("HPEXPIRE {b}hash 50 FIELDS 1 field");
+    other.wait_for("HGET {b}hash field", "nil");
+    other.call("SET {c}go 1");
+    assert_eq!(client.read(1), "[kept 1]");
+}
+
+#[test]
+fn a_script_that_waits_for_shards_can_be_killed() {
+    let cluster = start(3, 1, &["--script-time-limit", "0"]);
+    let (client, other) = (&mut connect(&cluster, 0), &mut connect(&cluster, 0));
+    start_waiting_script(client, other, "");
+    other.wait_for("SCRIPT KILL", "OK");
+    let reply = client.read(1);
+    assert!(reply.contains("killed"), "{reply}");
+}
+
+#[test]
+fn scripts_that_meet_each_others_keys_all_complete() {
+    let cluster = start(3, 1, &["--standalone-timeout", "100000"]);
+    std::thread::scope(|scope| {
+        for node in 0..6 {
+            let (mut client, keys) = (connect(&cluster, node % 3), ["a b", "b c", "c a"][node % 3]);
+            let script = "redis.call('INCR', ARGV[1]) return redis.call('INCR', ARGV[2])";
+            let request = format!("EVAL \"{script}\" 0 {keys}");
+            scope.spawn(move || (0..100).for_each(|_| drop(client.call(&request))));
+        }
+    });
+    assert_eq!(connect(&cluster, 0).call("MGET a b c"), "[400 400 400]");
+    let committed: Option<u64> = info(cluster.nodes[0].address(), "quoris_transactions_committed");
+    assert!(committed > Some(0));
+}
