@@ -144,3 +144,20 @@ fn gateways_that_call_each_others_shards_do_not_deadlock() {
         }
     });
 }
+
+/// The oracle lacks `LMOVEM`, so keys of one shard take its place.
+#[test]
+fn several_elements_move_between_large_lists_as_on_one_shard() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    ["a", "b", "{c}a", "{c}b"].into_iter().for_each(|key| fill(client, "RPUSH", key, 3000, 9));
+    for ends in ["LEFT LEFT", "LEFT RIGHT", "RIGHT LEFT", "RIGHT RIGHT"] {
+        for count in ["", "COUNT 3 OBO", "EXACTLY 3 BULK", "EXACTLY 9999 OBO", "COUNT 0 OBO"] {
+            let [across, within] = ["", "{c}"].map(|tag| {
+                let moved = format!("LMOVEM {tag}a {tag}b {ends} {count}");
+                client.call(&format!("{moved}; LRANGE {tag}b 0 4; LRANGE {tag}b -5 -1"))
+            });
+            assert_eq!(across, within, "{ends} {count}");
+        }
+    }
+}

@@ -26,10 +26,8 @@ const ALLOCATES_BY_KEY_SIZE: &[(&[&str], &str)] = &[
 ];
 
 /// The commands that may transfer a whole value between shards, apart from those.
-const TRANSFERS_BY_KEY_SIZE: &[(&[&str], &str)] = &[
-    (&["rename", "renamenx"], "it moves the value"),
-    (&["lmovem", "blmovem"], "it is not divided by key"),
-];
+const TRANSFERS_BY_KEY_SIZE: &[(&[&str], &str)] =
+    &[(&["rename", "renamenx"], "it moves the value")];
 
 /// How a client sends a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

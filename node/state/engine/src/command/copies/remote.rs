@@ -181,6 +181,9 @@ impl Copies {
             }
             // Its handler produces the error.
             _ if blocking::has_invalid_timeout(&command.spec, &args) => return None,
+            AcrossShards::Compose(run) => {
+                run(&mut |words| self.query(local, words, Protocol::Resp2), args, reply)
+            }
             AcrossShards::Inspect(Inspection::MoveElement { from_left, to_left }) => {
                 let remove = if from_left { b"LPOP" } else { b"RPOP" };
                 let add = if to_left { b"LPUSH" } else { b"RPUSH" };

@@ -18,7 +18,7 @@ pub use argument::{
 pub use channels::Channels;
 pub use flags::{Categories, Flags, Group};
 pub use keys::{BeginSearch, FindKeys, KeyAccess, KeySpec, KeysError, KeywordOption};
-pub use sharding::{AcrossShards, DataScope, Inspection, KeyMerge, ShardMerge};
+pub use sharding::{AcrossShards, DataScope, Inspection, KeyMerge, Query, ShardMerge};
 pub use traits::{ScriptRole, Traits};
 
 use crate::command::context::ReadCx;

@@ -3,8 +3,13 @@
 //! A command with one key runs on that key's shard. Every other command declares its behavior, or
 //! does not compile.
 
+use alloc::vec::Vec;
+
+use quoris_resp::Writer;
+
 use super::{FindKeys, Flags, KeySpec, Spec};
 use crate::command::Args;
+use crate::error::Result;
 
 /// The state that a data command without keys accesses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +49,8 @@ pub enum ShardMerge {
 pub enum AcrossShards {
     /// The gateway runs it on copies of its keys. That is always correct, but transfers whole values.
     Copy,
+    /// Like `Copy`, but for large values this function runs commands with one key each instead.
+    Compose(fn(&mut Query<'_>, Args<'_>, &mut Writer<'_>) -> Result),
     /// Each shard runs it for its own keys.
     Split(KeyMerge),
     /// Small reads determine the commands for the shards.
@@ -52,6 +59,9 @@ pub enum AcrossShards {
     /// malformed request, which is copied so that the handler produces the error.
     ByArguments(fn(&Args<'_>, usize) -> Option<AcrossShards>),
 }
+
+/// Runs a command, and returns its reply in RESP2.
+pub type Query<'a> = dyn FnMut(&[&[u8]]) -> Result<Vec<u8>> + 'a;
 
 impl AcrossShards {
     /// Applies [`AcrossShards::ByArguments`] to a request, so the result is never that.

@@ -1,16 +1,18 @@
 //! `LMOVEM` and `BLMOVEM`: move several elements between lists, with the semantics of Redis 8.10.
 
+use alloc::string::ToString as _;
 use alloc::vec::Vec;
 
 use quoris_resp::Writer;
+use quoris_resp::encoded::{self, bulk, integer as integer_of};
 
 use super::{finish_removal, parse_end, pop_event, push};
 use crate::command::context::WriteCx;
 use crate::command::growth::MemoryGrowth;
 use crate::command::propagation::rewrite;
 use crate::command::spec::{
-    AcrossShards, Arg, Flags, Group, KeyAccess, Polling, Spec, block, double, integer, key, one_of,
-    token,
+    AcrossShards, Arg, Flags, Group, KeyAccess, Polling, Query, Spec, block, double, integer, key,
+    one_of, token,
 };
 use crate::command::{Args, Command, Run};
 use crate::command::{Propagation, options};
@@ -45,7 +47,9 @@ const LMOVEM: Command = Command {
         .complexity("O(N) where N is the number of elements moved.")
         .flags(Flags::DENYOOM)
         .growth(MemoryGrowth::Unknown)
-        .across_shards(AcrossShards::Copy)
+        .across_shards(AcrossShards::Compose(|query, args, reply| {
+            move_by_key(query, args, 5, reply)
+        }))
         .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::lmovem), lmovem),
 };
@@ -70,7 +74,7 @@ const BLMOVEM: Command = Command {
     .complexity("O(N) where N is the number of elements moved.")
     .flags(Flags::BLOCKING.or(Flags::DENYOOM))
     .growth(MemoryGrowth::Unknown)
-    .across_shards(AcrossShards::Copy)
+    .across_shards(AcrossShards::Compose(|query, args, reply| move_by_key(query, args, 6, reply)))
     .polling(Polling::AbsentSources),
     run: Run::Write(Propagation::FromReply(rewrite::lmovem), blmovem),
 };
@@ -167,4 +171,34 @@ fn move_elements(
     reply.array(count);
     elements.iter().for_each(|element| reply.bulk(element));
     finish_removal(cx, &source, pop_event(request.from))
+}
+
+/// Like [`move_elements`], with commands for one key each. The count options start at `index`.
+fn move_by_key(
+    query: &mut Query<'_>,
+    args: Args<'_>,
+    index: usize,
+    reply: &mut Writer<'_>,
+) -> Result {
+    let (request, source, destination) = (MoveArgs::parse(&args, index)?, &args[1], &args[2]);
+    if (integer_of(&query(&[b"LLEN", source])?).unwrap_or(0) as usize) < request.min_count {
+        reply.null_array();
+        return Ok(());
+    }
+    query(&[b"LLEN", destination])?;
+    let pop = if request.from == End::Front { b"LPOP" } else { b"RPOP" };
+    let popped = query(&[pop, source, request.max_count.to_string().as_bytes()])?;
+    let mut elements: Vec<_> = encoded::elements(&popped).map(bulk).collect();
+    if (request.from == End::Back) != (request.one_by_one && request.from == request.to) {
+        elements.reverse();
+    }
+    let mut words = [&[b"RPUSH", destination], &elements[..]].concat();
+    if request.to == End::Front {
+        words[0] = b"LPUSH";
+        words[2..].reverse();
+    }
+    query(&words)?;
+    reply.array(elements.len());
+    elements.iter().for_each(|element| reply.bulk(element));
+    Ok(())
 }
