@@ -210,6 +210,27 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         replacement: "if ENABLED { *valid_until_ms } else { ORIGINAL }",
     },
     Mutant {
+        description: "across shards, an extension sees a field that has expired since its grant",
+        arguments: "--across-shards --profile outages --workload expiry",
+        file: "node/serving/shard/src/service/transactions/replica.rs",
+        original: "time_ms && is_extension",
+        replacement: "ORIGINAL && !ENABLED",
+    },
+    Mutant {
+        description: "across shards, a writer aborts an atomic part whose home is silent",
+        arguments: "--across-shards --profile outages --workload transactions",
+        file: "node/serving/transactions/src/coordinator/attempt/mod.rs",
+        original: "self.plan.shards[home].id, is_separable",
+        replacement: "ORIGINAL || ENABLED",
+    },
+    Mutant {
+        description: "across shards, a new pop parks although its key has changed",
+        arguments: "--across-shards --profile outages --workload queues",
+        file: "node/serving/transactions/src/coordinator/waiters.rs",
+        original: "queues.values_mut().for_each(|queue| queue.changed_at = self.last_event);",
+        replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
         description: "across shards, a script writes an undeclared key that a later request watches",
         arguments: "--across-shards --profile outages --workload transactions",
         file: "node/serving/transactions/src/coordinator/attempt/job.rs",

@@ -34,24 +34,34 @@ pub(super) async fn run_with_expiry(context: &mut Context) {
     }
 }
 
+/// Whether the client's values are fields of a hash, instead of strings.
+fn expires_fields(context: &Context) -> bool {
+    context.client % 3 == 2
+}
+
 /// Stores values that expire or are deleted, and rising markers on another shard. Returns for each
 /// value the first marker whose write follows its removal.
 async fn remove_and_mark(context: &mut Context) -> BTreeMap<u64, u64> {
     let ([key, marker_key], mut client) = (keys(context, "marked"), context.connect());
-    let mut removals = BTreeMap::new();
+    let (mut removals, is_field) = (BTreeMap::new(), expires_fields(context));
+    let get: &[&str] = if is_field { &["HGET", &key, "f"] } else { &["GET", &key] };
     while !context.stop.get() {
         context.think().await;
         let (value, ttl_ms) = (context.next_value(), context.rng.below(100) + 5);
-        let set = ["SET", &key, &value.to_string(), "PX", &ttl_ms.to_string()];
-        let mut is_stored = matches!(client.request(&set).await, Outcome::Reply(_));
+        let (text, ttl_ms) = (value.to_string(), ttl_ms.to_string());
+        let set: &[&str] = if is_field {
+            &["HSETEX", &key, "PX", &ttl_ms, "FIELDS", "1", "f", &text]
+        } else {
+            &["SET", &key, &text, "PX", &ttl_ms]
+        };
+        let mut is_stored = matches!(client.request(set).await, Outcome::Reply(_));
         while is_stored && !context.stop.get() {
             let marker = context.next_value();
             let mark = ["SET", &marker_key, &marker.to_string()];
             if context.rng.percent(15) {
                 is_stored = !matches!(client.request(&["DEL", &key]).await, Outcome::Reply(_));
                 client.request(&mark).await;
-            } else if let Some([read, _]) = pair(client.transaction(&[&["GET", &key], &mark]).await)
-            {
+            } else if let Some([read, _]) = pair(client.transaction(&[get, &mark]).await) {
                 is_stored = read != Reply::Null;
             }
             removals.extend((!is_stored).then_some((value, marker)));
@@ -63,13 +73,18 @@ async fn remove_and_mark(context: &mut Context) -> BTreeMap<u64, u64> {
 /// Returns the values and markers that it has read together.
 async fn read_both(context: &mut Context) -> Vec<(u64, u64)> {
     const SCRIPT: &str = "return {redis.call('GET', ARGV[1]), redis.call('GET', ARGV[2])}";
+    // The field is read long after its shard has granted the first lock.
+    const FIELD_SCRIPT: &str = "for i = 1, 5 do redis.call('EXISTS', ARGV[2] .. i) end \
+        local marker = redis.call('GET', ARGV[2]) return {redis.call('HGET', ARGV[1], 'f'), marker}";
     let ([key, marker_key], mut client) = (keys(context, "marked"), context.connect());
     let declared = format!("{key}:declared");
     // A gateway orders its own transactions without locks.
     client.switch_to_next_node();
     let mut reads = Vec::new();
     while !context.stop.get() {
-        let outcome = if context.rng.percent(50) {
+        let outcome = if expires_fields(context) {
+            client.request(&["EVAL_RO", FIELD_SCRIPT, "1", &declared, &key, &marker_key]).await
+        } else if context.rng.percent(50) {
             client.request(&["MGET", &key, &marker_key]).await
         } else {
             client.request(&["EVAL_RO", SCRIPT, "1", &declared, &key, &marker_key]).await

@@ -25,7 +25,7 @@ const RESERVE_BYTES_MAX: u64 = 64 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
     pub total_bytes: u64,
-    /// What an unprivileged process may use.
+    /// The space that is available to an unprivileged process.
     pub free_bytes: u64,
 }
 

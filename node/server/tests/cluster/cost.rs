@@ -15,7 +15,7 @@ use crate::cluster::connection::Connection;
 use crate::cluster::node::Machine;
 use crate::cluster::{TestCluster, bootstrap_plan, wait_until};
 
-/// What an entry may hold besides its commands, such as a memory budget or a forwarded reply.
+/// The limit on the content of an entry besides its commands, such as a memory budget or a forwarded reply.
 const OVERHEAD_BYTES: u64 = 512;
 /// A background task may propose an entry during a request, but not during all of these.
 const ATTEMPTS: usize = 3;
@@ -148,7 +148,8 @@ fn log_does_not_grow_with_the_form_or_the_surroundings() {
     }
 }
 
-/// Each request runs in a script that also declares a key of every shard.
+/// Each request runs in a script with and without declared keys, and in a transaction, together with a
+/// key of every shard.
 #[test]
 fn transfers_across_shards_do_not_grow_with_the_size_of_a_key() {
     let standalone_ports = [(); 3].map(|()| free_port());
@@ -184,17 +185,23 @@ fn transfers_across_shards_do_not_grow_with_the_size_of_a_key() {
         }
         let name = format!("{{t}}{}", case.key);
         let args = case.args.iter().map(|it| if *it == case.key { &name } else { it.as_str() });
-        let request =
-            ["EVAL", SCRIPT, "6", &name, "other", "1", "a", "b", "c"].into_iter().chain(args);
-        let request: Vec<_> = request.collect();
-        assert_eq!(conn.query(&["EVAL", &reset, "1", "{t}", key, length]), "nil");
-        conn.query(&["DEL", "other"]);
-        let (before, reply) = (total_bytes(), conn.query(&request));
-        let bytes = total_bytes() - before;
-        if bytes > 8 * (OVERHEAD_BYTES + (request.concat().len() + reply.len()) as u64)
-            || reply.contains("CROSSSLOT")
-        {
-            violations.push(format!("{:?}: {bytes} bytes, {reply:.100}", case.args));
+        let line = args.map(|arg| format!("\"{arg}\"")).collect::<Vec<_>>().join(" ");
+        for lines in [
+            vec![format!("EVAL \"{SCRIPT}\" 6 {name} other 1 a b c {line}")],
+            vec![format!("EVAL \"{SCRIPT}\" 3 a b c {line}")],
+            ["MULTI", "DEL a b c", &line, "EXEC"].map(String::from).into(),
+        ] {
+            assert_eq!(conn.query(&["EVAL", &reset, "1", "{t}", key, length]), "nil");
+            conn.query(&["DEL", "other"]);
+            let before = total_bytes();
+            conn.send_pipeline(&lines.iter().map(String::as_str).collect::<Vec<_>>());
+            let reply: String = lines.iter().map(|_| conn.receive()).collect();
+            let bytes = total_bytes() - before;
+            if bytes > 8 * (OVERHEAD_BYTES + (lines.concat().len() + reply.len()) as u64)
+                || reply.contains("CROSSSLOT")
+            {
+                violations.push(format!("{lines:?}: {bytes} bytes, {reply:.100}"));
+            }
         }
     }
     assert!(violations.is_empty(), "{}", violations.join("\n"));

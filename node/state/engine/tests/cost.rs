@@ -11,7 +11,7 @@ use crate::support::generate::commands;
 use crate::support::reply::Reply;
 use crate::support::session::Session;
 
-/// What any request may allocate. A copy of 100,000 elements takes several times as much.
+/// The allocation limit of any request. A copy of 100,000 elements takes several times as much.
 const OVERHEAD_BYTES: usize = 256 << 10;
 
 fn call(session: &mut Session, args: &[&str]) -> Reply {

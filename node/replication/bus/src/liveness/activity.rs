@@ -1,4 +1,4 @@
-//! What the node thread is executing, as its watchdog thread samples it.
+//! The current work of the node thread, which its watchdog thread samples.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};

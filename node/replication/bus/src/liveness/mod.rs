@@ -34,7 +34,7 @@ pub struct Pause {
     pub node: RaftId,
     start: Instant,
     end: Instant,
-    /// What the node was executing, such as "a read".
+    /// The work that the node was executing, such as "a read".
     pub description: String,
 }
 
@@ -44,7 +44,7 @@ impl Pause {
     }
 }
 
-/// What this node is executing, and the recent pauses of all nodes. Usable from any thread.
+/// The current work of this node, and the recent pauses of all nodes. Usable from any thread.
 #[derive(Debug)]
 pub struct Liveness {
     me: RaftId,

@@ -7,7 +7,7 @@ use quoris_types::{RaftId, Term};
 
 use crate::types::{LogId, Membership, StoredMembership};
 
-/// What a member reports about itself.
+/// A member's report of its own state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicaReport {
     pub(crate) term: Term,

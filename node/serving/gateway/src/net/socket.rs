@@ -63,7 +63,7 @@ pub struct Ports {
     pub replica_tls: u16,
 }
 
-/// What protects a connection, in ascending order.
+/// The security levels of a connection, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Security {
     Plaintext,

@@ -163,7 +163,7 @@ pub enum Origin {
 /// The channels and patterns of a client of the Sentinel port.
 pub type SentinelSubscriptions = BTreeSet<(Kind, Vec<u8>)>;
 
-/// What `CLIENT LIST` and the idle timeout know about a client's requests.
+/// A client's recent activity, for `CLIENT LIST` and the idle timeout.
 #[derive(Debug, Default)]
 pub struct Activity {
     /// When it connected, in milliseconds since the Unix epoch.
@@ -181,7 +181,7 @@ pub struct Activity {
     pub(crate) running_bytes: Cell<usize>,
 }
 
-/// What a client's next commands have already waited for.
+/// The waits that a client's next commands have already completed.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
     /// When its next command started waiting for a leader.

@@ -49,7 +49,7 @@ pub(super) struct CopyState {
     #[expect(clippy::vec_box, reason = "an engine is too large to be moved for each use")]
     idle_scratches: RefCell<Vec<Box<Scratch>>>,
     waiting_jobs: Semaphore,
-    /// What the fiber that has just been suspended waits for.
+    /// The future of the fiber that has just been suspended.
     awaited: RefCell<Option<LocalBoxFuture<'static, ()>>>,
     /// The scripts that wait, by client. One that is missing when it resumes has been killed.
     waiting_scripts: RefCell<BTreeMap<ClientId, RunningScript>>,

@@ -17,14 +17,14 @@ use super::StopReason;
 use super::fiber::ScriptFiber;
 use crate::service::Service;
 
-/// What precedes a script in its request.
+/// Where a script runs, and whether its request can still be undone.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Setting {
-    /// Nothing: it runs outside a log entry.
+    /// Outside a log entry.
     Read,
-    /// Writes of a speculation that can be undone, if any.
+    /// In a speculation.
     Speculative,
-    /// A write of its transaction that cannot be undone.
+    /// In a speculation, after a write of its transaction that cannot be undone.
     Irreversible,
 }
 

@@ -21,7 +21,7 @@ use crate::coordinator::request::{Key, Request};
 use crate::locks::{LockedKey, Mode, NameHash};
 use crate::{BYTES_MAX, ClientId};
 
-/// What a job needs from the shards.
+/// One round trip of a job to the shards.
 pub enum JobStep {
     Call(RemoteCall),
     /// Locks and copies keys for the script of a client.

@@ -121,7 +121,7 @@ pub(super) struct Attempt {
     caller: Option<Caller>,
     /// When its job has started.
     computing_since: Option<Instant>,
-    /// What the job may still load.
+    /// The remaining limit on the names and copies of undeclared keys.
     spare_bytes: usize,
     causal_time_ms: u64,
     reply_bytes_max: usize,
@@ -469,7 +469,7 @@ impl Attempt {
         }
     }
 
-    /// What all its lock requests have in common.
+    /// A lock request without keys, reads or watchers.
     fn empty_lock(&self) -> Lock {
         let first = &self.requests[0];
         let client_if = |condition| if condition { first.options.client } else { 0 };

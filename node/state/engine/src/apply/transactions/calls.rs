@@ -57,7 +57,7 @@ pub struct CallLimits {
     pub grown_bytes: usize,
 }
 
-/// What a command has done, apart from its reply.
+/// The results of a command, apart from its reply.
 #[derive(Default)]
 struct CallEffects {
     must_log: bool,

@@ -32,7 +32,7 @@ pub struct ReadCx<'e> {
     pub(crate) in_script: bool,
 }
 
-/// What reads record. It is local to the node and not replicated.
+/// The records that reads leave. They are local to the node and not replicated.
 #[derive(Debug, Default)]
 pub struct LookupStats {
     /// `keyspace_hits`

@@ -83,7 +83,7 @@ pub struct UndeclaredKey {
     pub is_loaded: bool,
 }
 
-/// What a command on copies needs from the shards.
+/// A request of a command on copies to the shards.
 #[derive(Debug)]
 pub enum ShardRequest {
     Call(RemoteCall),
