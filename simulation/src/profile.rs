@@ -500,16 +500,19 @@ impl FaultProfile {
             FaultProfile::Stalls => &[Workload::Queues],
             // Locks and the keys of `Commands` have TTLs, and so can be evicted.
             FaultProfile::Memory => &[Workload::Locks, Workload::Commands],
+            // It also uses the cluster port, which refuses colocated keys.
+            FaultProfile::Colocation => &[Workload::Commands],
             _ => &[],
         };
         let is_supported = |workload| {
-            !matches!(workload, Workload::ExactlyOnce | Workload::Settings)
+            !matches!(workload, Workload::ExactlyOnce | Workload::Settings | Workload::Census)
                 && !unsupported.contains(&workload)
         };
         let mut workloads = Workload::pick_random(rng, count, is_supported);
         let aimed_at: &[Workload] = match self {
             FaultProfile::Clocks => &[Workload::Expiry, Workload::Leases],
             FaultProfile::Memory => &[Workload::Cache],
+            FaultProfile::Colocation => &[Workload::Census],
             _ if rng.percent(50) => &[Workload::Commands],
             _ => &[],
         };

@@ -154,14 +154,13 @@ impl Scenario {
         let profile = self.profile.unwrap_or(random_profile);
         let mut spec = profile.random_spec(&mut rng.fork(2));
 
-        // Only this workload has keys that colocation rules apply to.
-        let only_workload = self
-            .workload
-            .or((profile == FaultProfile::Colocation).then_some(Workload::ExactlyOnce));
-        let (mut gateway_rng, is_required) = (
-            rng.fork(5),
-            matches!(only_workload, Some(Workload::ExactlyOnce | Workload::Settings)),
-        );
+        // Only the standalone port serves colocated keys.
+        let is_required = profile == FaultProfile::Colocation
+            || matches!(
+                self.workload,
+                Some(Workload::ExactlyOnce | Workload::Settings | Workload::Census)
+            );
+        let mut gateway_rng = rng.fork(5);
         if is_required || self.spans_shards || gateway_rng.percent(GATEWAY_PERCENT) {
             spec.standalone_timeout_ms = Some(*gateway_rng.choose(&[700, 10_000, 10_000]));
             let mut shards_rng = gateway_rng.fork(1);
@@ -183,7 +182,7 @@ impl Scenario {
         {
             random_workloads.push(Workload::Settings);
         }
-        let workloads = only_workload.map_or(random_workloads, |only| vec![only]);
+        let workloads = self.workload.map_or(random_workloads, |only| vec![only]);
         Plan { profile, spec, workloads, schedule, rng }
     }
 }
@@ -337,6 +336,9 @@ impl Run<'_> {
         self.step_until("all migrations have finished", |run| {
             run.harness.nodes.migrations_finished()
         })?;
+        self.step_until("no colocation rule is being changed", |run| {
+            run.harness.nodes.topology().is_none_or(|it| it.colocation().pending.is_none())
+        })?;
         if self.spec.is_in_memory {
             self.step_until("no node is resuming", |run| {
                 run.harness.nodes.resuming().next().is_none()
@@ -452,7 +454,12 @@ impl Run<'_> {
         self.step_until("the log is archived", |_| {
             archived.iter().all(|replica| restore::is_archived(&disk, replica))
         })?;
-        if self.spans_shards() && self.workloads.contains(&Workload::Bank) && !archived.is_empty() {
+        // A restore refuses the times at which a colocation rule was moving keys.
+        if self.spans_shards()
+            && self.profile != FaultProfile::Colocation
+            && self.workloads.contains(&Workload::Bank)
+            && !archived.is_empty()
+        {
             let elapsed_ms = self.harness.sim.elapsed().as_millis() as u64;
             let times_ms =
                 (0..RESTORES_PER_RUN).map(|_| START_TIME_MS + self.rng.below(elapsed_ms));

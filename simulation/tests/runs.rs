@@ -47,10 +47,7 @@ fn invariants_hold_in_the_other_profiles() {
         };
         let report = scenario.run();
         assert_eq!(report.violation, None, "{profile:?}, seed {}", scenario.seed);
-        // The only workload of that profile checks its replies itself, and records no operations.
-        if profile != FaultProfile::Colocation {
-            assert!(report.operations.len() > 100, "{profile:?}: too few operations");
-        }
+        assert!(report.operations.len() > 100, "{profile:?}: too few operations");
     }
 }
 

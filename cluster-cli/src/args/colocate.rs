@@ -22,18 +22,18 @@ pub struct Colocate {
     pub target: ClusterTarget,
     #[command(flatten)]
     pub confirmation: ConfirmOptions,
-    /// How long to wait for the shards before the change is canceled
+    /// How long to wait for the shards before the change is canceled, unless keys are moving
     #[arg(long, value_name = "SECONDS", default_value = "120", value_parser = seconds)]
     pub timeout: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ColocateAction {
-    /// Add a rule; refused if it overlaps another or matches keys on several shards
+    /// Add a rule, and move its keys to one shard; refused if it overlaps another
     Add,
     /// Show the rules and their shards
     List,
-    /// Remove a rule; with several shards, refused while it matches keys
+    /// Remove a rule, and move its keys to the shards of their hash slots
     Remove,
 }
 

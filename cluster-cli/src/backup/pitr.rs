@@ -36,7 +36,9 @@ use crate::{
         cluster_config::ClusterConfig,
         manifest::ShardFile,
         ownership::{SlotHistory, SlotSource, resolve_sources},
-        restore_plan::{RestoreFile, RestorePlan, VerifiedBackup, fill_uncovered, slots_from},
+        restore_plan::{
+            RestoreFile, RestorePlan, VerifiedBackup, check_key_moves, fill_uncovered, slots_from,
+        },
     },
     error::{CliError, CliResult},
     system::node_binary,
@@ -223,6 +225,9 @@ impl Recovery<'_> {
             let logged_config = report.config.as_deref().and_then(ClusterConfig::parse);
             configs.push(logged_config.unwrap_or_else(|| self.backup.config.clone()));
         }
+        let torn = check_key_moves(parts.iter().map(|part| &part.preamble));
+        let torn = torn.map(|reason| format!("{reason}; choose an earlier or later one"));
+        let incomplete_reason = incomplete_reason.or(torn);
         let config = ClusterConfig::merge(configs);
         let scratch_dir = Some(self.scratch);
         Ok(RestorePlan { parts, config, incomplete_reason, has_damaged_archive, scratch_dir })

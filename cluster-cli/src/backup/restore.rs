@@ -288,9 +288,10 @@ impl Filter<'_> {
 
     /// Maps a source key to its database and name in the target, or `None` if it is not restored.
     fn map_key(&self, db: u16, key: &[u8]) -> Option<(u16, Vec<u8>)> {
-        self.selection
-            .map_key(db, key)
-            .filter(|_| self.slots.contains(self.colocation.slot_of(db, key)))
+        // A key that was moving is in the file of its old shard, of its new one, or in both.
+        let is_selected = self.slots.contains(self.colocation.slot_of(db, key))
+            || self.colocation.moving().is_some_and(|scope| scope.matches(db, key));
+        self.selection.map_key(db, key).filter(|_| is_selected)
     }
 }
 

@@ -131,6 +131,16 @@ impl VerifiedBackup {
     }
 }
 
+/// Returns the error message if files with these preambles may lack keys or repeat them, because a
+/// colocation rule was moving keys between their shards.
+pub fn check_key_moves<'a>(preambles: impl Iterator<Item = &'a Preamble>) -> Option<String> {
+    let records: Vec<_> = preambles.map(|preamble| &preamble.colocation).collect();
+    let is_torn = records
+        .iter()
+        .any(|it| it.moving().is_some() || it.move_version != records[0].move_version);
+    is_torn.then(|| "a change of the colocation rules was moving keys at that time".to_owned())
+}
+
 /// Reads the slot ownership that a file of a backup records about itself.
 pub fn read_slot_history(dir: &Path, shard: &ShardFile) -> CliResult<(SlotHistory, Preamble)> {
     let path = dir.join(&shard.file);

@@ -4,7 +4,7 @@
 //! that offset, on a follower if there is one, so the backup has every write acknowledged before it
 //! began. Shards have no common log position. If the slot ownership recorded in the snapshots does
 //! not cover every slot exactly once, because a migration finished in between, the backup starts
-//! over.
+//! over. It also does if a change of the colocation rules has moved keys meanwhile.
 //!
 //! Transactions across shards that write are paused while the snapshots start. Each leader reports
 //! how many parts its shard has logged, once none is unfinished. If every snapshot has the same
@@ -37,7 +37,9 @@ use crate::{
         manifest::{CONFIG_NAME, Manifest, Partial, ShardFile, checksum_error, create_private},
         ownership::{SlotSource, resolve_sources},
         pitr, repository,
-        restore_plan::{VerifiedBackup, fill_uncovered, read_slot_history, slots_from},
+        restore_plan::{
+            VerifiedBackup, check_key_moves, fill_uncovered, read_slot_history, slots_from,
+        },
     },
     connect::{
         Connection, Connector, ReplyExt,
@@ -244,6 +246,7 @@ async fn try_backup(
         return Err(CliError::aborted("no node can take a snapshot; see `cluster-cli check`"));
     };
     let (count, mut histories, mut configs) = (snapshots.len(), Vec::new(), Vec::new());
+    let mut preambles = Vec::new();
     for (position, snapshot) in snapshots.iter_mut().enumerate() {
         let path = dir.join(&snapshot.file.file);
         let file = create_private(&path).map_err(|error| write_error(&path, &error))?;
@@ -256,10 +259,14 @@ async fn try_backup(
             progress,
         )
         .await?;
-        let mut history = read_slot_history(dir, &snapshot.file)?.0;
+        let (mut history, preamble) = read_slot_history(dir, &snapshot.file)?;
+        preambles.extend((!snapshot.file.slots.is_empty()).then_some(preamble));
         history.is_complete = !partial.stale_shards.contains(&snapshot.file.shard);
         configs.extend(history.is_complete.then(|| snapshot.config.clone()));
         histories.push(history);
+    }
+    if let Some(reason) = check_key_moves(preambles.iter()).filter(|_| unconfirmed.is_empty()) {
+        return Err(CliError::unfinished(reason));
     }
     let mut sources = resolve_sources(&histories);
     let mut uncovered: BTreeSet<Slot> = unconfirmed.into_iter().collect();

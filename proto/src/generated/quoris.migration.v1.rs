@@ -12,6 +12,10 @@ pub struct MigrationHeader {
     pub job: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "5")]
     pub attempt: u64,
+    /// If set, there is no job. The stream has one chunk, with keys that move in
+    /// this version of the colocation rules, and gets one acknowledgment.
+    #[prost(uint64, tag = "6")]
+    pub colocation_version: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MigrationChunk {

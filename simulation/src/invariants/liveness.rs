@@ -53,7 +53,9 @@ fn is_healthy(node: &NodeHealth) -> bool {
 
 /// Waits until every shard that has slots has acknowledged a write.
 pub async fn wait_until_writable(topology: &Topology, nodes: SeedNodes) {
-    let mut client = Client::new(nodes, 0, true);
+    // The cluster port refuses colocated keys.
+    let mut client =
+        Client::new(nodes, 0, true).through_gateway(!topology.colocation().is_initial());
     for shard in topology.shards() {
         let is_owned = |key: &String| {
             topology

@@ -129,6 +129,9 @@ impl SlotOwnership {
     pub fn check_keys(&self, shard: &str, engine: &Engine) -> Result<(), String> {
         let Some(shard_slots) = self.shards.get(shard) else { return Ok(()) };
         let keyspace = engine.keyspace();
+        if keyspace.colocation().moving().is_some() {
+            return Ok(());
+        }
         let databases: Vec<_> = (0..keyspace.database_count())
             .map(|number| keyspace.database(number))
             .filter(|database| !database.is_empty())

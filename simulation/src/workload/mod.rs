@@ -5,6 +5,7 @@ mod across_shards;
 pub mod append;
 pub mod bank;
 pub mod cache;
+pub(crate) mod census;
 pub mod commands;
 pub mod consumer_group;
 pub mod deletion;
@@ -73,6 +74,8 @@ pub enum Workload {
     ExactlyOnce,
     /// `CONFIG SET` through the standalone port of any node.
     Settings,
+    /// `KEYS` and `FLUSHDB` through the standalone port.
+    Census,
 }
 
 impl Workload {
@@ -111,6 +114,7 @@ impl Workload {
             Workload::Deletions => deletion::run(&mut context).await,
             Workload::ExactlyOnce => exactly_once::run(&mut context).await,
             Workload::Leases => lease::run(&mut context).await,
+            Workload::Census => census::run(&mut context).await,
         }
         context.running.set(context.running.get() - 1);
     }
@@ -124,6 +128,7 @@ impl Workload {
             | Workload::Cache
             | Workload::Deletions
             | Workload::ExactlyOnce
+            | Workload::Census
             | Workload::Leases => {}
             Workload::Appends => append::finish(&mut context).await,
             Workload::Transactions => multi::finish(&mut context).await,

@@ -14,7 +14,7 @@ use super::outages::{StopGuard, repeat};
 use super::shards::{connect, fill, migrate, scan, start};
 use super::{ARGUMENTS, Client};
 
-fn address(cluster: &Cluster) -> String {
+pub(super) fn address(cluster: &Cluster) -> String {
     cluster.nodes[0].address().to_string()
 }
 
@@ -27,7 +27,7 @@ pub(super) fn colocate(cluster: &Cluster, arguments: &str) -> ProcessOutput {
     })
 }
 
-fn assert_refused(output: &ProcessOutput, reason: &str) {
+pub(super) fn assert_refused(output: &ProcessOutput, reason: &str) {
     assert!(output.code == Some(4) && output.stderr.contains(reason), "{output:?}");
 }
 
@@ -54,7 +54,7 @@ pub(super) fn migrate_to_next_shard(cluster: &Cluster, slot: &str) {
 }
 
 /// Uses keys with `prefix` in every way that requires one slot.
-fn assert_colocated(client: &mut Client, prefix: &str) {
+pub(super) fn assert_colocated(client: &mut Client, prefix: &str) {
     for (commands, replies) in [
         ("MSET Pa 1 Pb 2 P{x}c 3; RENAME Pa Pd; MGET Pd Pb", "OK; OK; [1 2]"),
         (
@@ -116,12 +116,10 @@ fn colocated_keys_can_be_used_together_across_migrations_and_restarts() {
 }
 
 #[test]
-fn rules_are_refused_if_they_overlap_or_would_strand_keys() {
+fn rules_are_refused_if_they_are_invalid_or_overlap() {
     let cluster = start(3, 1, &[]);
     let client = &mut connect(&cluster, 1);
     let keys = Vec::from_iter(fill(client, 100));
-    assert_refused(&colocate(&cluster, "--db 0"), "matches keys on several shards");
-    assert_refused(&colocate(&cluster, "--prefix key:"), "matches keys on several shards");
     assert_refused(&colocate(&cluster, "--db 16"), "out of range");
     assert_eq!(colocate(&cluster, "--prefix key:*").code, Some(2));
     assert_eq!(scan(client, ""), keys);
@@ -135,9 +133,6 @@ fn rules_are_refused_if_they_overlap_or_would_strand_keys() {
     for prefix in ["j", "job:1"] {
         assert_refused(&colocate(&cluster, &format!("--prefix {prefix}")), "overlaps");
     }
-    assert_refused(&colocate(&cluster, "remove --prefix job:"), "matches keys");
-    assert_refused(&colocate(&cluster, "remove --db 2"), "matches keys");
-    client.call("FLUSHALL");
     colocate(&cluster, "remove --prefix job:").success();
     assert_eq!(colocate(&cluster, "remove --db 2").success(), "no colocation rules\n");
     assert!(client.call("SORT job:1 BY job:*").starts_with("CROSSSLOT"));
@@ -151,6 +146,9 @@ fn a_change_is_canceled_if_a_shard_is_down() {
     cluster.nodes.swap(0, gateway);
     let failed = cluster.leader_of("a");
     cluster.nodes[failed].kill();
+    assert_refused(&colocate(&cluster, "--prefix job:"), "cannot measure");
+    // The shard fails after the preview.
+    assert_eq!(query_text(cluster.nodes[0].address(), "CLUSTER COLOCATE ADD PREFIX job:"), "OK");
     let output = colocate(&cluster, "--prefix job: --timeout 1");
     assert!(output.code == Some(5) && output.stderr.contains("was canceled"), "{output:?}");
     assert_eq!(connect(&cluster, 0).call("INCR job:{b}"), "1");
@@ -162,7 +160,7 @@ fn colocate_reports_no_result_without_a_quorum() {
     let mut cluster = start(3, 1, &[]);
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
     assert_refused(&colocate(&cluster, "list"), "may be outdated");
-    assert_eq!(colocate(&cluster, "--db 1").code, Some(5));
+    assert_refused(&colocate(&cluster, "--db 1"), "may be outdated");
 }
 
 #[test]
@@ -184,7 +182,8 @@ fn clients_see_no_error_while_their_keys_are_colocated() {
         };
         scope.spawn(|| repeat(stop, count));
         scope.spawn(|| repeat(stop, queue));
-        assert_refused(&colocate(&cluster, "--db 0"), "several shards");
+        colocate(&cluster, "--db 0").success();
+        colocate(&cluster, "remove --db 0").success();
         colocate(&cluster, "--prefix app:").success();
         migrate_to_next_shard(&cluster, &slot_of(&cluster, "prefix app:"));
     });

@@ -11,6 +11,7 @@ mod directives;
 mod exactly_once;
 mod forwarding;
 mod frameworks;
+mod gathering;
 mod gray_failures;
 mod hotkeys;
 mod jobs;

@@ -7,6 +7,7 @@
 //! rule 8712 db 1
 //! rule 5095 prefix bull:
 //! pending prefix celery
+//! moved 2
 //! ```
 
 use alloc::string::{String, ToString as _};
@@ -122,8 +123,12 @@ pub struct Colocation {
     pub version: u64,
     /// No two overlap.
     pub rules: Vec<Rule>,
-    /// The scope of the rule that is being added, or removed if it is in `rules`.
+    /// The scope of the rule that is being changed. `rules` has that change only once the keys
+    /// [are moving](Colocation::moving).
     pub pending: Option<Scope>,
+    /// The last version in which keys moved between shards, or 0. The states of two shards have
+    /// each key once if they agree on it, and neither is in that version.
+    pub move_version: u64,
 }
 
 impl Colocation {
@@ -157,6 +162,16 @@ impl Colocation {
         self.rules.iter().find(|rule| rule.scope == *scope)
     }
 
+    /// The scope whose keys are moving to the shards that `rules` assign them to.
+    pub fn moving(&self) -> Option<&Scope> {
+        self.pending.as_ref().filter(|_| self.move_version == self.version)
+    }
+
+    /// Orders records. A disaster recovery can reuse a version, but cannot undo a move.
+    pub fn is_newer_than(&self, other: &Colocation) -> bool {
+        (self.move_version, self.version) > (other.move_version, other.version)
+    }
+
     /// Whether the rules have never been changed.
     pub fn is_initial(&self) -> bool {
         self.version == 0
@@ -167,7 +182,8 @@ impl fmt::Display for Colocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "version {}", self.version)?;
         self.rules.iter().try_for_each(|rule| writeln!(f, "rule {} {}", rule.slot, rule.scope))?;
-        self.pending.iter().try_for_each(|scope| writeln!(f, "pending {scope}"))
+        self.pending.iter().try_for_each(|scope| writeln!(f, "pending {scope}"))?;
+        if self.move_version > 0 { writeln!(f, "moved {}", self.move_version) } else { Ok(()) }
     }
 }
 
@@ -189,6 +205,7 @@ impl FromStr for Colocation {
                     }
                     record.rules.push(Rule { scope, slot });
                 }
+                ("moved", number) => record.move_version = number.parse().map_err(|_| MALFORMED)?,
                 ("pending", scope) => record.pending = Some(scope.parse()?),
                 _ => return Err(MALFORMED),
             }
@@ -221,7 +238,8 @@ serialize_as_text!(Scope, Colocation);
 mod tests {
     use super::*;
 
-    const RECORD: &str = "version 3\nrule 7 db 1\nrule 9 prefix bull:\npending prefix celery\n";
+    const RECORD: &str =
+        "version 3\nrule 7 db 1\nrule 9 prefix bull:\npending prefix celery\nmoved 2\n";
 
     #[test]
     fn text_round_trips() {

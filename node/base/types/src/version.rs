@@ -12,7 +12,7 @@ pub const FIRST: u32 = 1;
 pub const TRANSACTIONS: u32 = 2;
 
 /// Transactions across shards with several `WATCH` clients, and parts that a writer may abort after
-/// their home was lost.
+/// their home was lost. Changes of colocation rules that move keys between shards.
 pub const SHARDING: u32 = 3;
 
 /// The oldest version of a cluster in which this release runs. Log entries, snapshots, backups and

@@ -108,9 +108,34 @@ fn the_search_finds_a_key_that_swapdb_moves_behind_its_cursor() {
     run(&mut session, "MSET a:{a} 1");
     let (scope, mut cursor) = ("prefix a:".parse().expect("a scope"), SearchCursor::default());
     let mut search = |session: &Session, units| {
-        session.engine.keyspace().find_key(&scope, &mut cursor, &mut WorkBudget::with_limit(units))
+        let (work, mut count) = (&mut WorkBudget::with_limit(units), 0);
+        (
+            session.engine.keyspace().search(&scope, &mut cursor, work, &mut |_, _, _| count += 1),
+            count,
+        )
     };
-    assert_eq!(search(&session, 1100), None);
+    assert_eq!(search(&session, 1100), (false, 0));
     run(&mut session, "SWAPDB 0 1");
-    assert_eq!(search(&session, 100_000), Some(true));
+    assert_eq!(search(&session, 100_000), (true, 1));
+}
+
+#[test]
+fn keys_are_stored_and_deleted_only_in_the_version_in_which_they_move() {
+    let mut session = Session::new(3);
+    run(&mut session, "SET a:1 old");
+    let (values, deletions) = session.engine.export_keys(&[(0, b"a:1".to_vec())]);
+    for (record, is_applied) in [
+        ("version 1\npending db 0", false),
+        ("version 2\nrule 5 db 0\npending db 0\nmoved 2", true),
+        ("version 3\nrule 5 db 0\nmoved 2", false),
+        ("version 5\npending db 0\nmoved 5", false),
+    ] {
+        set_rules(&mut session, record);
+        for chunk in [&deletions, &values] {
+            run(&mut session, "SET a:1 new");
+            let before = run(&mut session, "GET a:1");
+            session.call(&[b"quoris.move-keys", b"2", chunk]);
+            assert_eq!(run(&mut session, "GET a:1") != before, is_applied, "{record}");
+        }
+    }
 }

@@ -422,7 +422,7 @@ impl Topology {
         // Later steps can fail, so all of them modify a copy.
         let mut next = self.clone();
         next.fence.merge(&completion.fence);
-        next.end_colocation_change();
+        next.reset_colocation_change();
         next.recoveries.push((completion.fence.generation, at_ms));
         for (shard, slots) in &completion.owners {
             let position = next.shard_position(*shard)?;

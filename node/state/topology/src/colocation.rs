@@ -1,17 +1,21 @@
 //! Changes the [colocation rules](quoris_types::colocation).
 //!
-//! A rule changes the slot of its keys, so it must not take effect while they exist on a shard that
-//! would not own them afterwards.
+//! A rule changes the slot of its keys, so clients must not use them until each is on the shard
+//! that owns its new slot.
 //!
 //! ```text
 //! Colocate          marks the scope as pending
 //!   ──► each leader logs that version, which blocks the keys of the scope, and searches for them
-//!   ──► FollowColocation reports the version and whether the shard has such keys
-//!   ──► the last report decides: the next version has the change or not, and nothing pending
+//!   ──► FollowColocation reports the version and a survey of those keys
+//!   ──► the last report decides: the next version has the change or not
+//!   ──► only if keys must move, the scope stays pending in that version:
+//!         each leader logs it, sends the keys that it no longer owns, and reports it
+//!   ──► the last version has nothing pending
 //!   ──► each leader logs that version, which unblocks the keys, and reports it
 //! ```
 //!
-//! No slots migrate while a change is pending, so only the shards that own slots have to report.
+//! A change can be canceled until it is decided. No slots migrate while it is pending, so only the
+//! shards that own slots have to report.
 
 use alloc::string::ToString as _;
 use alloc::vec::Vec;
@@ -22,15 +26,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::ChangeError;
 use crate::id::ShardId;
+use crate::survey::{Survey, plan_moves};
 use crate::topology::{Shard, Topology};
 
 /// The version of the colocation rules that a shard has applied.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ColocationReport {
     pub version: u64,
     /// The shard has keys in the pending scope of that version.
     pub has_keys: bool,
+    /// From cluster version 3. Keys move only if every shard has reported one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub survey: Option<Survey>,
 }
 
 impl Topology {
@@ -52,7 +60,7 @@ impl Topology {
     pub(crate) fn colocate(&mut self, scope: Scope, is_enabled: bool) -> Result<bool, ChangeError> {
         let Colocation { rules, pending, .. } = &self.colocation;
         let is_in_effect = self.colocation.rule(&scope).is_some() == is_enabled;
-        if pending.as_ref() == Some(&scope) {
+        if pending.as_ref() == Some(&scope) && self.colocation.moving().is_none() {
             if is_in_effect {
                 self.end_colocation_change();
             }
@@ -81,7 +89,7 @@ impl Topology {
         Ok(true)
     }
 
-    /// Records a shard's report, and decides the pending change if it was the last. Returns whether
+    /// Records a shard's report, and advances the pending change if it was the last. Returns whether
     /// the topology has changed.
     pub(crate) fn follow_colocation(
         &mut self,
@@ -97,21 +105,35 @@ impl Topology {
         if let Some(scope) = self.colocation.pending.clone()
             && self.is_colocation_applied()
         {
-            self.decide_colocation(scope);
-            self.end_colocation_change();
+            if self.colocation.moving().is_none() && self.decide_colocation(scope) {
+                self.begin_moves();
+            } else {
+                self.end_colocation_change();
+            }
         }
         Ok(true)
     }
 
-    /// Adds or removes the rule for `scope`, unless existing keys would change their shard.
-    fn decide_colocation(&mut self, scope: Scope) {
-        let holders: Vec<ShardId> =
+    /// Adds or removes the rule for `scope`, unless keys would have to move and cannot. Returns
+    /// whether they must move now.
+    fn decide_colocation(&mut self, scope: Scope) -> bool {
+        let mut holders: Vec<ShardId> =
             self.slot_owners().filter(|it| it.colocation.has_keys).map(|it| it.id).collect();
-        if self.colocation.rule(&scope).is_some() {
-            if holders.is_empty() || self.slot_owners().count() == 1 {
-                self.colocation.rules.retain(|rule| rule.scope != scope);
-            }
-            return;
+        let is_enabled = self.colocation.rule(&scope).is_none();
+        let must_move = holders.len() > usize::from(is_enabled) && self.slot_owners().count() > 1;
+        if must_move {
+            let surveys = self.slot_owners().map(|it| Some((it.id, it.colocation.survey.clone()?)));
+            let surveys = surveys
+                .collect::<Option<_>>()
+                .filter(|_| usize::from(self.assigned_slot_count()) == SLOT_COUNT);
+            let Some(Ok(moves)) = surveys.map(|it| plan_moves(&it, is_enabled)) else {
+                return false;
+            };
+            holders = Vec::from_iter(moves.target);
+        }
+        if !is_enabled {
+            self.colocation.rules.retain(|rule| rule.scope != scope);
+            return must_move;
         }
         let preferred = Slot::of_key(scope.to_string().as_bytes());
         let slots = Slot::all().chain(Slot::all()).skip(preferred.index()).take(SLOT_COUNT);
@@ -122,21 +144,40 @@ impl Topology {
         let slot =
             possible.min_by_key(|slot| self.colocation.rules.iter().any(|it| it.slot == *slot));
         self.colocation.rules.extend(slot.map(|slot| Rule { scope, slot }));
+        must_move
+    }
+
+    fn begin_moves(&mut self) {
+        self.colocation.version += 1;
+        self.colocation.move_version = self.colocation.version;
     }
 
     /// Ends the pending change, if there is one.
-    pub(crate) fn end_colocation_change(&mut self) {
+    fn end_colocation_change(&mut self) {
         if self.colocation.pending.take().is_some() {
             self.colocation.version += 1;
         }
     }
 
-    /// Replaces the rules with a shard's newer ones. Returns whether they were newer.
-    pub(crate) fn adopt_colocation(&mut self, colocation: Colocation) -> bool {
-        let is_newer = colocation.version > self.colocation.version;
-        if is_newer {
-            self.colocation = colocation;
+    /// Discards the reports, which may describe state that a disaster recovery has lost. That
+    /// cancels a change unless its keys are moving.
+    pub(crate) fn reset_colocation_change(&mut self) {
+        if self.colocation.moving().is_some() {
+            self.begin_moves();
+        } else {
             self.end_colocation_change();
+        }
+    }
+
+    /// Replaces the rules with a shard's newer ones. Returns whether they were newer.
+    pub(crate) fn adopt_colocation(&mut self, mut colocation: Colocation) -> bool {
+        let is_newer = colocation.is_newer_than(&self.colocation);
+        if is_newer {
+            let is_moving = colocation.moving().is_some();
+            // Other shards may have logged this topology's version, and ignore older ones.
+            colocation.version = colocation.version.max(self.colocation.version + 1);
+            self.colocation = colocation;
+            if is_moving { self.begin_moves() } else { self.end_colocation_change() }
         }
         is_newer
     }

@@ -79,6 +79,7 @@ pub mod recovery;
 mod routing;
 mod settings;
 mod slot_map;
+pub mod survey;
 #[cfg(test)]
 mod tests;
 mod text;

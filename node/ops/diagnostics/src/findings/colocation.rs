@@ -54,8 +54,9 @@ pub(super) fn check(status: &ClusterStatus) -> Vec<Finding> {
         findings.push(Finding::degraded(
             format!("the colocation rule for {scope} is being changed"),
             format!(
-                "Its keys are unavailable until every shard has searched for them, and slots \
-             cannot migrate. `cluster-cli colocate remove --{scope}` cancels an addition, and \
+                "Its keys are unavailable until every shard has found and moved them, and slots \
+             cannot migrate. The logs of the leaders say why keys cannot move. Until the first \
+             does, `cluster-cli colocate remove --{scope}` cancels an addition, and \
              `cluster-cli colocate add --{scope}` a removal."
             ),
         ));

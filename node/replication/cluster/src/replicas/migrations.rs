@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 
-use futures::Stream;
+use futures::stream::{self, Stream, StreamExt as _};
 use quoris_bus::{ChunkAckStream, Peers};
 use quoris_env::Clock;
-use quoris_proto::migration::{MigrationChunk, MigrationHeader};
+use quoris_proto::migration::{ChunkAck, MigrationChunk, MigrationHeader};
 use quoris_topology::migration::{Side, Step};
 use quoris_topology::{Change, JobId, Migration, NodeId};
 use serde::{Deserialize, Serialize};
@@ -66,14 +66,26 @@ impl Migrations {
         (job, attempt): (JobId, u32),
         chunks: impl Stream<Item = MigrationChunk> + Send + 'static,
     ) -> io::Result<ChunkAckStream> {
-        let header = MigrationHeader {
-            cluster_id: self.view.cluster_id(),
-            from: self.view.raft_id(),
-            to: to.raft_id(),
-            job: job.as_bytes().to_vec().into(),
-            attempt: attempt.into(),
-        };
+        let (job, attempt) = (job.as_bytes().to_vec().into(), attempt.into());
+        let header = MigrationHeader { job, attempt, ..self.header(to) };
         self.peers.open_migration_stream(header, chunks).await
+    }
+
+    /// Sends keys that move in a version of the colocation rules to the leader of their new shard.
+    /// Returns its acknowledgment, or `None` if the connection fails.
+    pub async fn send_moving_keys(
+        &self,
+        to: NodeId,
+        colocation_version: u64,
+        chunk: MigrationChunk,
+    ) -> Option<ChunkAck> {
+        let header = MigrationHeader { colocation_version, ..self.header(to) };
+        self.peers.open_migration_stream(header, stream::iter([chunk])).await.ok()?.next().await
+    }
+
+    fn header(&self, to: NodeId) -> MigrationHeader {
+        let (cluster_id, from) = (self.view.cluster_id(), self.view.raft_id());
+        MigrationHeader { cluster_id, from, to: to.raft_id(), ..MigrationHeader::default() }
     }
 
     /// Builds the topology change for a migration step, with the current time.

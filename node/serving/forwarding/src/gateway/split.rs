@@ -1,7 +1,8 @@
 //! Splits a command of a standalone client into one part per shard, and merges the replies.
 //!
 //! The parts of a *round* are sent in parallel. What a shard has not executed is left to the next round,
-//! which uses the topology at that time, so a migration neither skips nor repeats a key.
+//! which uses the topology at that time, so a migration neither skips nor repeats a key. After a
+//! colocation rule has moved keys, a command for all slots starts again.
 //!
 //! The size of the reply to `KEYS` can be estimated only from its first parts. While memory
 //! is short, a large one then needs a reservation. If none is available, the command discards its
@@ -72,6 +73,8 @@ pub struct Split {
     bytes: usize,
     /// The value of `bytes` at the last estimate.
     estimated_at: usize,
+    /// That of the colocation rules in the latest round.
+    move_version: u64,
 }
 
 impl Split {
@@ -125,7 +128,16 @@ impl Split {
     }
 
     fn new(coverage: Coverage, merge: Merge) -> Self {
-        Split { coverage, merge, reply: Vec::new(), is_final: false, bytes: 0, estimated_at: 0 }
+        let reply = Vec::new();
+        Split {
+            coverage,
+            merge,
+            reply,
+            is_final: false,
+            bytes: 0,
+            estimated_at: 0,
+            move_version: 0,
+        }
     }
 
     /// Whether it is sent to every shard, so that a shard which is removed does not matter.
@@ -180,6 +192,11 @@ impl Split {
             }
             Coverage::Slots { remaining, .. } if remaining.is_empty() => Vec::new(),
             Coverage::Slots { first, remaining, parts } => {
+                if self.move_version != topology.colocation().move_version {
+                    self.move_version = topology.colocation().move_version;
+                    self.merge.reset();
+                    (*remaining, self.bytes) = (SlotSet::all(), 0);
+                }
                 parts.clear();
                 for slot in Slot::all() {
                     parts.entry(owner(slot)).or_default().insert(slot);

@@ -95,7 +95,7 @@ impl Runner<'_> {
                 let slot = parsed.prepared.map(|key| key.slot);
                 let is_owned = gateway.routing.is_single_shard()
                     || self.owns_only_key(entry, &parsed.args(input), slot)
-                    || entry.keys == Keys::None;
+                    || entry.keys == Keys::None && gateway.routing.is_plain();
                 if !(IS_DIRECT && is_owned) {
                     self.route_command(entry, &parsed.args(input), is_owned, access)?;
                 }

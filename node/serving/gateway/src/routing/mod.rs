@@ -195,6 +195,8 @@ pub(crate) enum Addressing {
     HashSlots,
     /// It also applies the colocation rules.
     Colocation,
+    /// Likewise, to restore lost slots. A change of the rules may be waiting for those.
+    Recovery,
     /// Through a gateway, which has decided whether the keys may have different slots.
     Gateway,
 }
@@ -231,7 +233,9 @@ impl<'a> KeySlots<'a> {
         let slot = colocated.unwrap_or_else(|| Slot::of_key(key));
         let first = self.slot.get_or_insert(slot);
         self.error = match self.addressing {
-            _ if placement.is_blocked(db, key) => Some(RULE_CHANGING),
+            it if it != Addressing::Recovery && placement.is_blocked(db, key) => {
+                Some(RULE_CHANGING)
+            }
             Addressing::HashSlots if colocated.is_some() => Some(node_error::COLOCATED_KEY),
             Addressing::Gateway if !self.routing.owns(slot) => return *first = slot,
             Addressing::Gateway => None,
@@ -255,6 +259,8 @@ impl<'a> KeySlots<'a> {
         let colocation = placement.colocation();
         if has_keys {
             self.error = check_sort_pattern_slots(colocation, db, entry.command, args).err();
+        } else if entry.command.covers_moving_keys(&placement, db) {
+            self.error = Some(RULE_CHANGING);
         } else if runs_script(entry)
             && (colocation.database_slot(db).is_some() || placement.is_blocked(db, b""))
         {

@@ -319,6 +319,8 @@ impl Session {
     pub(crate) fn addressing(&self) -> Addressing {
         if self.is_standalone() {
             Addressing::Gateway
+        } else if self.options.restores_slots.get() {
+            Addressing::Recovery
         } else if self.options.knows_colocation.get() {
             Addressing::Colocation
         } else {

@@ -61,9 +61,9 @@ use tokio::time::{sleep, timeout};
 
 use self::entries::transition_entry;
 pub(crate) use self::holds::SlotHolds;
-pub(crate) use self::receiver::{IncomingStream, SlotReceiver};
+pub(crate) use self::receiver::{IncomingStream, SlotReceiver, propose_scripts};
 pub use self::recovery::SlotRecoveryError;
-pub(crate) use self::source::SlotSender;
+pub(crate) use self::source::{SlotSender, add_context};
 use crate::budget::{BackgroundTask, StepRunner};
 use crate::engine_cell::EngineCell;
 use crate::group::GroupCell;

@@ -30,7 +30,7 @@ use crate::accountant::Accountant;
 use crate::admission::MemoryAdmission;
 use crate::engine_cell::EngineCell;
 use crate::eviction::Eviction;
-use crate::proposals::ProposalOutcome;
+use crate::proposals::{InternalProposals, ProposalOutcome};
 use crate::time::ShardClock;
 
 /// How long a new stream waits for its attempt to appear in this node's copy of the topology.
@@ -151,7 +151,7 @@ impl SlotReceiver {
             let reason = reason.to_string();
              return ctx.propose_step(Step::Cancel { reason }).await;
                                     }
-                                    propose_scripts(&ctx, &chunk);
+                                    propose_scripts(&access.engine, &access.proposals, &chunk);
                                     self.propose_chunk(&ctx, &progress, &chunk);
                                 }
                                 None => return,
@@ -299,14 +299,18 @@ impl SlotReceiver {
 }
 
 /// Adds the scripts of a chunk to the cache. If that fails, clients get `NOSCRIPT` and load them.
-fn propose_scripts(ctx: &LeaderJobContext, chunk: &MigrationChunk) {
-    let (engine, mut payload) = (ctx.access.engine.metadata(), Vec::new());
+pub(crate) fn propose_scripts(
+    engine: &EngineCell,
+    proposals: &InternalProposals,
+    chunk: &MigrationChunk,
+) {
+    let (engine, mut payload) = (engine.metadata(), Vec::new());
     for script in &chunk.scripts {
         engine.encode_received_script(&script.source, script.is_loaded, &mut payload);
     }
     drop(engine);
     if !payload.is_empty() {
-        ctx.access.proposals.propose_with_callback(payload.into(), drop);
+        proposals.propose_with_callback(payload.into(), drop);
     }
 }
 

@@ -98,15 +98,14 @@ fn corrections(engine: &Engine, topology: &Topology, shard: ShardId, is_resuming
     for slot in Slot::all() {
         // The keys of a slot without an owner stay, as they do in a shard with persistence.
         let Some(owner) = topology.shard_of(slot) else { continue };
-        let was_used = || {
-            keyspace.slots().attempt(slot).is_some()
-                || databases.iter().any(|database| database.slot_len(slot) > 0)
-        };
+        let has_keys = || databases.iter().any(|database| database.slot_len(slot) > 0);
+        let was_used = || keyspace.slots().attempt(slot).is_some() || has_keys();
         match (owner.id == shard, keyspace.slots().state(slot)) {
             (true, _) if received.contains(slot) && !was_used() => _ = to_reset.insert(slot),
             _ if in_jobs.contains(slot) => {}
             (true, SlotState::Served) | (false, SlotState::Dropped) => {}
             (true, _) => _ = to_reset.insert(slot),
+            (false, _) if keyspace.colocation().moving().is_some() && has_keys() => {}
             (false, _) if is_resuming || was_used() => _ = to_drop.insert(slot),
             (false, _) => {}
         }

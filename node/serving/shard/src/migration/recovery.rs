@@ -40,7 +40,10 @@ impl Migrations {
                 let (job, slots) = (JobId::new(attempt.job), slots.ranges().collect());
                 ChangedSlots { state, job, attempt: attempt.number, slots }
             });
-            let occupied: SlotSet = Slot::all().filter(|slot| has_keys(engine, *slot)).collect();
+            // Keys that a colocation rule has yet to move are no outdated copy of their slot.
+            let is_moving = engine.keyspace().colocation().moving().is_some();
+            let slots = Slot::all().filter(|slot| !is_moving || self.access.cluster.owns(*slot));
+            let occupied: SlotSet = slots.filter(|slot| has_keys(engine, *slot)).collect();
             SlotReport { term, changed: changed.collect(), occupied: occupied.ranges().collect() }
         })
         .await

@@ -18,9 +18,8 @@ use quoris_cluster::MigrationProgress;
 use quoris_engine::SentScripts;
 use quoris_engine::{ExportProgress, Rng, SlotChange, SlotSet};
 use quoris_env::{MigrationLimits, next_tick};
-use quoris_proto::migration::ChunkAck;
-use quoris_proto::migration::Script;
 use quoris_proto::migration::chunk_ack::Status;
+use quoris_proto::migration::{ChunkAck, MigrationChunk, Script};
 use quoris_topology::migration::{LocalSlotState, Phase, Side, SourceAction, Step};
 use quoris_topology::{JobId, Migration, ShardId};
 use quoris_types::LogIndex;
@@ -33,6 +32,7 @@ use super::outbox::Outbox;
 use super::{ChangeSignal, JobAccess, LeaderJobContext, PAUSE, SlotHolds};
 use crate::accountant::Accountant;
 use crate::budget::{BackgroundTask, StepRunner};
+use crate::engine_cell::EngineCell;
 use crate::host::HostLink;
 use crate::proposals::ProposalOutcome;
 use crate::time::ShardClock;
@@ -553,13 +553,7 @@ async fn run_stream(
     let mut sent_scripts = SentScripts::default();
     let chunks = chunks.map(move |mut chunk| {
         if let Some((engine, clock)) = weak_engine.upgrade().zip(weak_clock.upgrade()) {
-            // The target adopts it, so a restore has the keys there only with their transactions.
-            chunk.now_ms = clock.now_ms().max(engine.metadata().causal_time_ms());
-            chunk.databases = engine.key_counts().last().map_or(0, |last| u32::from(last.db) + 1);
-            let scripts = engine.metadata().scripts_to_send(&mut sent_scripts).into_iter();
-            let to_wire =
-                |(source, is_loaded): (Vec<u8>, _)| Script { source: source.into(), is_loaded };
-            chunk.scripts = scripts.map(to_wire).collect();
+            add_context(&mut chunk, &engine, &clock, &mut sent_scripts);
         }
         chunk
     });
@@ -573,6 +567,21 @@ async fn run_stream(
         access.notify();
     }
     Ok(())
+}
+
+/// Adds what the target needs besides the records of a chunk.
+pub(crate) fn add_context(
+    chunk: &mut MigrationChunk,
+    engine: &EngineCell,
+    clock: &ShardClock,
+    sent_scripts: &mut SentScripts,
+) {
+    // The target adopts it, so a restore has the keys there only with their transactions.
+    chunk.now_ms = clock.now_ms().max(engine.metadata().causal_time_ms());
+    chunk.databases = engine.key_counts().last().map_or(0, |last| u32::from(last.db) + 1);
+    let scripts = engine.metadata().scripts_to_send(sent_scripts).into_iter();
+    let to_wire = |(source, is_loaded): (Vec<u8>, _)| Script { source: source.into(), is_loaded };
+    chunk.scripts = scripts.map(to_wire).collect();
 }
 
 impl TransferChannel {

@@ -264,8 +264,9 @@ impl<F: Frontend> Service<F> {
                 Effect::Colocation => {
                     self.shard.migrations.on_slots_changed();
                     if self.engine.metadata().settings().multi_shard {
-                        // Missing keys can be created on another shard from now on.
+                        // Keys can be on another shard from now on.
                         self.on_slots_migrated(&SlotSet::all());
+                        self.assume_consumers_have_polled();
                     }
                 }
             }

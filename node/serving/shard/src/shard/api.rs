@@ -6,6 +6,7 @@ use std::io;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use quoris_bus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 use quoris_consensus::ClockSkew;
 use quoris_engine::FunctionDryRun;
@@ -13,6 +14,8 @@ use quoris_engine::{Args, SlotSet, SlotState, WorkBudget};
 use quoris_proto::migration::MigrationHeader;
 use quoris_storage::SnapshotFile;
 use quoris_topology::recovery::protocol::{SlotAction, SlotReport};
+use quoris_topology::survey::Survey;
+use quoris_types::colocation::Scope;
 use tokio::time::Instant;
 
 use super::Shard;
@@ -31,6 +34,13 @@ impl Shard {
 
     pub async fn commit_current_time(&self) -> bool {
         self.proposals.commit_current_time().await
+    }
+}
+
+/// Colocation rules; see [`crate::colocation::ColocationSync`].
+impl Shard {
+    pub async fn survey(&self, scope: &Scope) -> Option<Survey> {
+        self.colocation().survey(scope).await
     }
 }
 
@@ -241,6 +251,11 @@ pub struct ShardMigrationHandler(pub Weak<Shard>);
 
 impl MigrationHandler for ShardMigrationHandler {
     fn accept(&self, header: MigrationHeader, chunks: MigrationChunkStream) -> ChunkAckStream {
+        if let version @ 1.. = header.colocation_version {
+            let Some(shard) = self.0.upgrade() else { return stream::empty().boxed_local() };
+            let ack = async move { shard.colocation().receive_keys(version, chunks).await };
+            return stream::once(ack).boxed_local();
+        }
         let (incoming, acks) = IncomingStream::new(header, chunks);
         if let Some(shard) = self.0.upgrade() {
             shard.migrations.accept(incoming);

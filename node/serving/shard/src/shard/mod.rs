@@ -217,10 +217,7 @@ impl Shard {
             shard.settings.run(&shard.group, &shard.cluster, &shard.sequencer).await
         });
         self.spawn(tasks, async |shard| shard.libraries.run().await);
-        self.spawn(tasks, async |shard| {
-            let Shard { engine, group, host, clients, cluster, proposals, steps, .. } = shard;
-            ColocationSync { engine, group, host, clients, cluster, proposals, steps }.run().await
-        });
+        self.spawn(tasks, async |shard| shard.colocation().run().await);
         self.spawn(tasks, async |shard| Rc::clone(&shard.migrations).run().await);
         self.spawn(tasks, async |shard| shard.migrations.reconcile_slots().await);
         self.spawn(tasks, async |shard| shard.migrations.purge_dropped_slots(&shard.steps).await);
@@ -234,6 +231,13 @@ impl Shard {
         self.spawn(tasks, async |shard| {
             shard.verifier.run(&shard.group, &shard.host, &shard.stop).await
         });
+    }
+
+    fn colocation(&self) -> ColocationSync<'_> {
+        let Shard {
+            engine, group, host, clients, cluster, proposals, steps, clock, admission, ..
+        } = self;
+        ColocationSync { engine, group, host, clients, cluster, proposals, steps, clock, admission }
     }
 
     fn spawn(self: &Rc<Self>, tasks: &mut JoinSet<()>, task: impl AsyncFnOnce(&Shard) + 'static) {

@@ -108,10 +108,7 @@ impl Engine {
         chunk: &mut Vec<u8>,
         work: &mut WorkBudget,
     ) -> Option<ExportProgress> {
-        let clock = AccessClock {
-            now_ms: self.last_stamp.now_ms,
-            track_frequency: self.settings.track_frequency,
-        };
+        let clock = self.export_clock();
         let export = self.exports.get_mut(&job)?;
         let len_before = chunk.len();
         let mut builder = ChunkBuilder::new(chunk, clock, self.step_bytes_max);
@@ -119,6 +116,27 @@ impl Engine {
         export.sent.has_oversized_element |= builder.limit.is_exceeded();
         export.sent.bytes_sent += (chunk.len() - len_before) as u64;
         Some(export.progress(&self.keyspace))
+    }
+
+    /// Returns a chunk that stores those of `keys` that exist, and one that deletes them. Each value
+    /// is in one record, so a chunk can be applied repeatedly. Both are empty if no key exists.
+    pub fn export_keys(&self, keys: &[(u16, Vec<u8>)]) -> (Vec<u8>, Vec<u8>) {
+        let (mut values, mut deletions) = (Vec::new(), Vec::new());
+        let [mut store, mut delete] = [&mut values, &mut deletions]
+            .map(|bytes| ChunkBuilder::new(bytes, self.export_clock(), usize::MAX));
+        for (db, key) in keys {
+            let Some(entry) = self.keyspace.find(*db, key) else { continue };
+            store.push_entry(*db, entry);
+            delete.push_delete(*db, key);
+        }
+        (values, deletions)
+    }
+
+    fn export_clock(&self) -> AccessClock {
+        AccessClock {
+            now_ms: self.last_stamp.now_ms,
+            track_frequency: self.settings.track_frequency,
+        }
     }
 
     /// Ends the export of a job, if there is one. Its slots may have been dropped before.

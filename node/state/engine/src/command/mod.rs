@@ -33,8 +33,8 @@ use crate::command::spec::{
     BeginSearch, Categories, FindKeys, Flags, Group, KeyAccess, Spec, Traits,
 };
 use crate::error::{CommandError, Result, SLOT_MIGRATING};
-use crate::keyspace::Keyspace;
 pub use crate::keyspace::PreparedKey;
+use crate::keyspace::{Keyspace, Placement};
 use crate::version::UPGRADE_PENDING;
 
 /// Handler of a read-only command.
@@ -148,6 +148,15 @@ impl Command {
             slots.contains(keyspace.colocation().colocated_slot(db, key).unwrap_or_else(hash_slot))
         };
         !self.spec.flags.has(Flags::INTERNAL) && self.find_key(args, is_in_slots).is_some()
+    }
+
+    /// Whether the command, in database `db`, covers keys that it does not name and that are moving
+    /// between shards. It would miss some, or see them twice.
+    pub fn covers_moving_keys(&self, placement: &Placement, db: u16) -> bool {
+        placement.colocation().moving().is_some_and(|scope| {
+            self.spec.concerns_several_databases()
+                || self.spec.concerns_database() && placement.may_apply(scope, db)
+        })
     }
 
     /// Narrows the `declared` access to a key, which covers every form of the command, to the

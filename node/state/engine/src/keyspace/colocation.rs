@@ -17,7 +17,7 @@ use quoris_types::colocation::{Colocation, Scope};
 use quoris_types::{SLOT_COUNT, Slot};
 
 use super::PreparedKey;
-use super::{Key, Keyspace};
+use super::{Entry, Key, Keyspace, TABLE_BYTES_PER_KEY};
 use crate::error::{CommandError, Result};
 use crate::work::WorkBudget;
 
@@ -61,6 +61,14 @@ impl Placement {
             |it: &Relocation| it.previous.prefix_slot(key) != self.colocation.prefix_slot(key);
         self.colocation.pending.as_ref().is_some_and(|scope| scope.matches(db, key))
             || self.relocation.as_ref().is_some_and(moves)
+    }
+
+    /// Whether a rule for `scope` decides the slot of some keys of a database.
+    pub(crate) fn may_apply(&self, scope: &Scope, db: u16) -> bool {
+        match scope {
+            Scope::Database(number) => *number == db,
+            Scope::Prefix(_) => self.colocation.database_slot(db).is_none(),
+        }
     }
 
     /// Whether every key has the same slot in both databases, and will keep it.
@@ -108,7 +116,7 @@ impl Placement {
     }
 }
 
-/// The position of a [search for keys](Keyspace::find_key).
+/// The position of a [search for keys](Keyspace::search).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SearchCursor {
     flush_epoch: u64,
@@ -202,7 +210,7 @@ impl Keyspace {
         for database in self.databases.iter_mut().filter(|it| it.len_with_staged() > 0) {
             for table in (first..end).map_while(Slot::new) {
                 let destination = |name| next.table_of(name, Slot::of_key(name));
-                let names = database.table_entries(table).map(super::Entry::key);
+                let names = database.table_entries(table).map(Entry::key);
                 let moving = names.filter(|name| destination(name) != table).map(<[u8]>::to_vec);
                 for name in moving.collect::<Vec<_>>() {
                     let key = Key::new(&name, &self.hasher);
@@ -216,51 +224,42 @@ impl Keyspace {
         !self.placement.is_relocating()
     }
 
-    /// Runs one step of a search for a key in `scope`, which clients must be unable to create.
-    /// Returns whether there is one, or `None` if the search is not complete.
-    pub fn find_key(
+    /// Runs one step of a search for the keys whose slot a rule for `scope` decides. Calls `visit`
+    /// with the database, name and memory of each, again after a flush or `SWAPDB`. Returns whether
+    /// the search is complete.
+    pub fn search(
         &self,
         scope: &Scope,
         cursor: &mut SearchCursor,
         work: &mut WorkBudget,
-    ) -> Option<bool> {
-        let prefix = match scope {
-            Scope::Prefix(prefix) => prefix,
-            Scope::Database(db) => {
-                return Some(self.databases.get(usize::from(*db)).is_some_and(|it| !it.is_empty()));
-            }
-        };
+        visit: &mut dyn FnMut(u16, &[u8], usize),
+    ) -> bool {
         // `SWAPDB` can move keys behind the cursor.
         if cursor.flush_epoch != self.flush_epoch {
             *cursor = SearchCursor { flush_epoch: self.flush_epoch, ..SearchCursor::default() };
         }
         while !work.is_exhausted() {
-            let Some(database) = self.databases.get(usize::from(cursor.db)) else {
-                return Some(false);
-            };
-            if database.len_with_staged() == 0 || usize::from(cursor.table) == SLOT_COUNT {
-                (cursor.db, cursor.table, cursor.position) = (cursor.db + 1, 0, 0);
+            let db = cursor.db;
+            let Some(database) = self.try_database(db) else { return true };
+            if database.len_with_staged() == 0
+                || !self.placement.may_apply(scope, db)
+                || usize::from(cursor.table) == SLOT_COUNT
+            {
+                (cursor.db, cursor.table, cursor.position) = (db + 1, 0, 0);
                 continue;
             }
-            let (mut is_found, mut remaining) = (false, 64);
             let table = usize::from(cursor.table);
-            let next = database.scan_slot(
-                table,
-                cursor.position,
-                &mut remaining,
-                &self.hasher,
-                &mut |it| {
-                    is_found |= prefix.matches(it.key());
+            let next =
+                database.scan_slot(table, cursor.position, &mut 64, &self.hasher, &mut |it| {
+                    if scope.matches(db, it.key()) {
+                        visit(db, it.key(), it.memory_bytes() + TABLE_BYTES_PER_KEY);
+                    }
                     work.charge(1);
-                },
-            );
-            if is_found {
-                return Some(true);
-            }
+                });
             work.charge(usize::from(cursor.table.is_multiple_of(EMPTY_TABLES_PER_UNIT)));
             cursor.table += u16::from(next.is_none());
             cursor.position = next.unwrap_or(0);
         }
-        None
+        false
     }
 }

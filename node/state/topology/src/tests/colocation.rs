@@ -4,6 +4,7 @@ use quoris_types::colocation::Scope;
 
 use super::nine_node_topology;
 use crate::migration::MigrationSpec;
+use crate::survey::{KeyTotals, Survey};
 use crate::{Change, ChangeError, ChangeOutcome, ColocationReport, JobId, Topology};
 
 fn colocate(topology: &mut Topology, scope: &str, is_enabled: bool) -> ChangeOutcome {
@@ -15,13 +16,13 @@ fn report(topology: &mut Topology, has_keys: &[bool]) {
     let version = topology.colocation().version;
     for (position, has_keys) in has_keys.iter().copied().enumerate() {
         let (shard, report) =
-            (topology.shards()[position].id, ColocationReport { version, has_keys });
+            (topology.shards()[position].id, ColocationReport { version, has_keys, survey: None });
         topology.apply(Change::FollowColocation { shard, report });
     }
 }
 
 #[test]
-fn a_rule_takes_effect_only_if_no_key_would_change_its_shard() {
+fn without_surveys_a_rule_takes_effect_only_if_no_key_would_change_its_shard() {
     let scope: Scope = "db 1".parse().expect("a scope");
     for (has_keys, owner) in
         [([true, false, false], 0), ([false, true, false], 1), ([false, false, true], 2)]
@@ -56,7 +57,8 @@ fn a_pending_change_excludes_migrations_and_other_changes_until_it_is_canceled()
     let migrate =
         Change::StartMigrations { specs: [MigrationSpec { id, slots, from, to }].into(), at_ms: 0 };
     colocate(topology, "prefix a", true);
-    let stale = ColocationReport { version: topology.colocation().version, has_keys: false };
+    let stale =
+        ColocationReport { version: topology.colocation().version, has_keys: false, survey: None };
     let pending = ChangeOutcome::Rejected(ChangeError::ColocationPending(
         "prefix a".parse().expect("a scope"),
     ));
@@ -73,4 +75,77 @@ fn a_pending_change_excludes_migrations_and_other_changes_until_it_is_canceled()
         colocate(topology, "db 1", true),
         ChangeOutcome::Rejected(ChangeError::MigrationInProgress(id))
     );
+}
+
+/// Reports from each shard one key of `bytes`, which the first shard owns without the rule.
+fn report_sizes(topology: &mut Topology, bytes: [u64; 3], free_bytes: [u64; 3]) {
+    let (version, first) = (topology.colocation().version, topology.shards()[0].id);
+    for (position, (bytes, free_bytes)) in bytes.into_iter().zip(free_bytes).enumerate() {
+        let keys = [(first, KeyTotals { count: 1, bytes, largest_bytes: bytes })].into();
+        let survey = Some(Survey { keys, free_bytes, key_bytes_max: 50 });
+        let report = ColocationReport { version, has_keys: bytes > 0, survey };
+        topology.apply(Change::FollowColocation { shard: topology.shards()[position].id, report });
+    }
+}
+
+#[test]
+fn keys_gather_on_the_shard_with_most_of_them_that_can_receive_the_rest() {
+    for (bytes, free_bytes, target) in [
+        ([1, 3, 2], [9, 3, 9], Some(1)),
+        ([1, 3, 2], [9, 2, 9], Some(2)),
+        ([0, 3, 2], [5, 1, 2], Some(0)),
+        ([1, 3, 2], [4, 2, 3], None),
+        ([1, 51, 2], [99, 0, 99], None),
+        ([1, 51, 2], [0, 3, 0], Some(1)),
+    ] {
+        let topology = &mut nine_node_topology();
+        colocate(topology, "db 1", true);
+        report_sizes(topology, bytes, free_bytes);
+        let rules = topology.colocation();
+        let owner = rules.database_slot(1).and_then(|slot| topology.shard_of(slot));
+        assert_eq!(owner, target.map(|it: usize| &topology.shards()[it]), "{free_bytes:?}");
+        assert_eq!(
+            (rules.pending.is_some(), rules.moving().is_some()),
+            (owner.is_some(), owner.is_some())
+        );
+        assert_eq!(Topology::restore(&topology.snapshot()).as_ref(), Ok(&*topology));
+    }
+}
+
+#[test]
+fn a_move_ends_only_when_all_shards_have_reported_it() {
+    let topology = &mut nine_node_topology();
+    for (is_enabled, bytes) in [(true, [1, 3, 2]), (false, [0, 6, 0])] {
+        colocate(topology, "db 1", is_enabled);
+        report_sizes(topology, bytes, [6; 3]);
+        assert_eq!(colocate(topology, "db 1", is_enabled), ChangeOutcome::Unchanged);
+        assert!(matches!(colocate(topology, "db 1", !is_enabled), ChangeOutcome::Rejected(_)));
+        report(topology, &[false; 2]);
+        // A disaster recovery may have undone what these two have reported.
+        topology.reset_colocation_change();
+        assert!(
+            topology
+                .shards()
+                .iter()
+                .all(|it| it.colocation.version < topology.colocation().version)
+        );
+        report(topology, &[false; 2]);
+        assert!(topology.colocation().moving().is_some());
+        report(topology, &[false; 3]);
+        let rules = topology.colocation();
+        assert_eq!((rules.rules.len(), &rules.pending), (usize::from(is_enabled), &None));
+    }
+}
+
+#[test]
+fn a_move_that_the_topology_has_forgotten_is_resumed() {
+    let topology = &mut nine_node_topology();
+    colocate(topology, "db 1", true);
+    let mut recovered = topology.clone();
+    recovered.reset_colocation_change();
+    report_sizes(topology, [1, 3, 2], [6; 3]);
+    recovered.apply(Change::AdoptColocation(topology.colocation().clone()));
+    let rules = recovered.colocation();
+    assert!(rules.moving().is_some() && rules.is_newer_than(topology.colocation()));
+    assert_eq!(rules.rules, topology.colocation().rules);
 }

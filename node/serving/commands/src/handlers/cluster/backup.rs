@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 const LAGGING: CommandError =
     CommandError::fixed("TRYAGAIN This node is too far behind its leader for a backup");
-const NOT_LEADER: CommandError =
+pub(super) const NOT_LEADER: CommandError =
     CommandError::fixed("TRYAGAIN This node is not the confirmed leader of its shard");
 const UNFINISHED: CommandError = CommandError::fixed(
     "TRYAGAIN This node is not the leader, or has unfinished transactions across shards",

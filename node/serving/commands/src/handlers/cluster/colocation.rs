@@ -7,6 +7,7 @@ use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 use quoris_types::colocation::{InvalidColocation, Scope};
 
+use super::backup::NOT_LEADER;
 use super::{extension_spec, failure, info_spec, require_cluster};
 use crate::declare::{self, NodeCommand, NodeCx};
 
@@ -14,15 +15,21 @@ const NOT_CURRENT: CommandError = CommandError::fixed(
     "ERR the rules may be outdated: this node cannot reach a quorum of the topology group",
 );
 
-/// `CLUSTER COLOCATE <ADD | REMOVE> <DB number | PREFIX prefix>`
+/// `CLUSTER COLOCATE <ADD | REMOVE | SURVEY> <DB number | PREFIX prefix>`
 pub(super) const COLOCATE: NodeCommand = NodeCommand::new(
     declare::Scope::Refused,
     extension_spec("colocate", "Starts to add or remove a colocation rule.")
         .sub_args(&[
-            one_of("action", &[token("add", "ADD"), token("remove", "REMOVE")]),
+            one_of(
+                "action",
+                &[token("add", "ADD"), token("remove", "REMOVE"), token("survey", "SURVEY")],
+            ),
             one_of("scope", &[integer("number").after("DB"), string("prefix").after("PREFIX")]),
         ])
-        .redis_difference("Not in Redis. `CLUSTER COLOCATION` shows the result."),
+        .redis_difference(
+            "Not in Redis. `CLUSTER COLOCATION` shows the result. `SURVEY` changes nothing, and \
+             returns the size of the matching keys of a leader's shard as JSON.",
+        ),
     colocate,
 );
 
@@ -41,8 +48,9 @@ pub(super) const COLOCATION: NodeCommand = NodeCommand::new(
 fn colocate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
     let is_enabled = match &*args.keyword(2) {
-        b"add" => true,
-        b"remove" => false,
+        b"add" => Some(true),
+        b"remove" => Some(false),
+        b"survey" => None,
         _ => return Err(error::SYNTAX),
     };
     let value = str::from_utf8(&args[4]).unwrap_or_default();
@@ -50,6 +58,13 @@ fn colocate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
         b"db" => Scope::Database(value.parse().map_err(|_| failure(InvalidColocation::Database))?),
         b"prefix" => Scope::Prefix(value.parse().map_err(failure)?),
         _ => return Err(error::SYNTAX),
+    };
+    let Some(is_enabled) = is_enabled else {
+        return cx.defer(async move |cx| {
+            let survey = cx.server.shard.survey(&scope).await.ok_or(NOT_LEADER)?;
+            let json = serde_json::to_vec(&survey).expect("the keys of its map are strings");
+            cx.reply(|reply| reply.bulk(&json))
+        });
     };
     let database_count = cx.gateway.config.borrow().databases() as u16;
     if is_enabled && matches!(scope, Scope::Database(db) if db >= database_count) {

@@ -287,6 +287,7 @@ impl<F: Frontend> Service<F> {
         let has_slot_ranges = || {
             cluster.view.topology().slot_bounds(cluster.view.shard_id()) == lock.slot_ranges
                 && !(self.is_handing_over() || placement.is_relocating())
+                && placement.colocation().moving().is_none()
         };
         let is_available = self.accepts_writes()
             && self.shard.can_serve()

@@ -218,7 +218,8 @@ impl SlotRestriction {
             let is_blocked = |index, _| cx.keyspace.placement().is_blocked(cx.db, args.get(index));
             let must_wait = self.is_multi_shard
                 && !self.precedes_rule_change
-                && command.find_key(args, is_blocked).is_some();
+                && (command.find_key(args, is_blocked).is_some()
+                    || command.covers_moving_keys(cx.keyspace.placement(), cx.db));
             return if must_wait {
                 Err(RULE_CHANGING).inspect_err(|_| _ = withdraw())
             } else {

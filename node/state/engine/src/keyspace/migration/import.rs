@@ -1,5 +1,7 @@
 //! Applies migration chunks on the target shard. Keys may only go into slots that are *staged*
 //! (being imported and invisible to clients) for the migration attempt that sent the chunk.
+//!
+//! The keys that a change of a colocation rule moves use the same format, without an attempt.
 
 use alloc::format;
 
@@ -32,7 +34,7 @@ pub(crate) fn import(
     keyspace: &mut Keyspace,
     settings: &Settings,
     clock: AccessClock,
-    attempt: MigrationAttempt,
+    attempt: Option<MigrationAttempt>,
     chunk: &[u8],
 ) -> Result<usize> {
     let builder = ValueBuilder::new(keyspace.hasher());
@@ -61,7 +63,7 @@ struct Importer<'i> {
     database_count: u16,
     string_bytes_max: usize,
     clock: AccessClock,
-    attempt: MigrationAttempt,
+    attempt: Option<MigrationAttempt>,
     builder: ValueBuilder,
     db: u16,
 }
@@ -130,7 +132,8 @@ impl Importer<'_> {
 
     /// Deletes everything imported by this attempt so far.
     fn reset(&mut self) -> Result {
-        let slots = self.keyspace.slots().slots_of_attempt(SlotState::Staged, self.attempt);
+        let attempt = self.attempt.ok_or(BAD_ORDER)?;
+        let slots = self.keyspace.slots().slots_of_attempt(SlotState::Staged, attempt);
         if slots.is_empty() {
             return Err(NOT_STAGED);
         }
@@ -153,12 +156,12 @@ impl Importer<'_> {
         Ok(())
     }
 
-    /// Hashes a key, and fails unless its slot is staged for this attempt.
+    /// Hashes a key, and fails if there is an attempt for which its slot is not staged.
     fn staged_key<'k>(&self, key: &'k [u8]) -> Result<Key<'k>> {
         let key = self.keyspace.key(key);
         let (slots, slot) = (self.keyspace.slots(), self.keyspace.slot_of(self.db, &key));
         let is_staged =
-            slots.state(slot) == SlotState::Staged && slots.attempt(slot) == Some(self.attempt);
-        if is_staged { Ok(key) } else { Err(NOT_STAGED) }
+            slots.state(slot) == SlotState::Staged && slots.attempt(slot) == self.attempt;
+        if is_staged || self.attempt.is_none() { Ok(key) } else { Err(NOT_STAGED) }
     }
 }

@@ -1,15 +1,20 @@
 //! `cluster-cli colocate`: adds, removes and lists colocation rules.
 //!
 //! The leaders of the shards carry out a change, so it completes even if this command is
-//! interrupted. The command waits for the result, and cancels the change after its timeout.
+//! interrupted. The command waits for the result, and cancels the change after its timeout unless
+//! keys are already moving.
+
+mod preview;
 
 use std::time::Duration;
 
 use quoris_resp::Reply;
 use quoris_types::colocation::{Colocation, Rule, Scope};
+use quoris_types::version::SHARDING;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use self::preview::Preview;
 use crate::{
     args::{Colocate, ColocateAction},
     connect::{
@@ -19,7 +24,7 @@ use crate::{
     },
     endpoint::Endpoint,
     error::{CliError, CliResult},
-    terminal::{Progress, confirm, print_line},
+    terminal::{Progress, confirm, eprint_line, print_line},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -48,11 +53,21 @@ pub async fn run(args: &Colocate, connector: &Connector) -> CliResult {
         } else {
             format!("Remove the colocation rule for {scope}?")
         };
+        let preview = Preview::fetch(&mut client, (&scope, is_enabled), args.timeout).await?;
+        let summary = preview.describe(&mut client).await?;
         if args.confirmation.dry_run {
-            let json = json!({ "rule": scope, "would_colocate": is_enabled });
-            args.target.output.print(json, format!("would ask: {question}"));
+            let json = json!({
+                "rule": scope,
+                "would_colocate": is_enabled,
+                "keys_to_move": preview.keys.count,
+                "bytes_to_move": preview.keys.bytes,
+                "pause_ms": preview.pause.as_millis(),
+            });
+            let lines = [summary, vec![format!("would ask: {question}")]];
+            args.target.output.print(json, lines.concat().join("\n"));
             return Ok(());
         }
+        summary.into_iter().for_each(eprint_line);
         confirm(&question, args.confirmation.yes)?;
         let mut progress = Progress::new(args.target.output.json);
         change(&mut client, (&scope, is_enabled), args.timeout, &mut progress).await?;
@@ -106,7 +121,8 @@ pub async fn add_all(
     Ok(())
 }
 
-/// Adds or removes a rule, and waits until all shards have applied that.
+/// Adds or removes a rule, and waits until all shards have applied that. A shard does so only once
+/// a search has found no key that belongs elsewhere.
 async fn change(
     client: &mut Client,
     (scope, is_enabled): (&Scope, bool),
@@ -120,16 +136,28 @@ async fn change(
         let is_pending = colocation.pending.as_ref() == Some(scope);
         let is_in_effect = colocation.rule(scope).is_some() == is_enabled;
         if !is_pending && !is_in_effect {
-            return Err(CliError::aborted(if is_enabled {
-                format!("{scope} matches keys on several shards; delete them first")
-            } else {
-                format!("{scope} matches keys, which would change their shard; delete them first")
-            }));
+            if client.cluster_status().await?.cluster_version() < Some(SHARDING) {
+                return Err(CliError::aborted(format!(
+                    "{scope} matches keys that would change their shard; delete them, or run \
+                     `cluster-cli upgrade finalize` so that they can move"
+                )));
+            }
+            // The cluster keeps no reason, so the preview has to find it again.
+            Preview::fetch(client, (scope, is_enabled), timeout).await?;
+            return Err(CliError::aborted(format!(
+                "the change for {scope} was refused or canceled; see `cluster-cli check`, and run it again"
+            )));
         }
         if !is_pending && is_applied {
             return Ok(());
         }
         if Instant::now() >= deadline {
+            if is_in_effect && is_pending {
+                return Err(CliError::unfinished(format!(
+                    "the keys of {scope} are still moving, and the cluster completes that by \
+                     itself; see `cluster-cli doctor`"
+                )));
+            }
             if is_pending {
                 request(client, scope, !is_enabled).await?;
             }
@@ -145,9 +173,11 @@ async fn change(
 
 async fn request(client: &mut Client, scope: &Scope, is_enabled: bool) -> CliResult {
     let (action, scope) = (if is_enabled { "ADD" } else { "REMOVE" }, scope.to_string());
-    let command: Vec<_> =
-        ["CLUSTER", "COLOCATE", action].into_iter().chain(scope.split(' ')).collect();
-    client.call(&command).await.map(drop)
+    client.call(&colocate_command(action, &scope)).await.map(drop)
+}
+
+fn colocate_command<'a>(action: &'a str, scope: &'a str) -> Vec<&'a str> {
+    ["CLUSTER", "COLOCATE", action].into_iter().chain(scope.split(' ')).collect()
 }
 
 /// Returns the rules, and whether all shards have applied them.

@@ -1,0 +1,157 @@
+//! Moves the keys of a changed colocation rule to their new shards.
+//!
+//! The sender deletes a batch of keys once the receiver has committed it. Clients cannot access the
+//! keys on either shard meanwhile, so storing a batch twice is harmless, and a new leader just sends
+//! the keys that are left. Both entries name the version of the rules, and fail in any other.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use quoris_bus::MigrationChunkStream;
+use quoris_engine::keyspace::SearchCursor;
+use quoris_proto::migration::chunk_ack::Status;
+use quoris_proto::migration::{ChunkAck, MigrationChunk};
+use quoris_topology::ShardId;
+use quoris_types::colocation::{Colocation, Scope};
+use tokio::time::{Instant, sleep};
+
+use super::{ColocationSync, FoundKey, RETRY_INTERVAL};
+use crate::migration::{add_context, propose_scripts};
+use crate::time::TimeMismatch;
+
+/// A batch ends with the key that brings its memory to this size.
+const BATCH_BYTES: u64 = 1 << 20;
+
+/// How long a receiver waits for the sender's version of the rules, and for its time.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Keys for one shard, with their databases.
+#[derive(Default)]
+struct Batch {
+    keys: Vec<(u16, Vec<u8>)>,
+    bytes: u64,
+}
+
+impl ColocationSync<'_> {
+    /// Moves the keys in `scope` that `rules` assign to other shards. Returns `None` if some may be
+    /// left.
+    pub(super) async fn send_keys(&self, scope: &Scope, rules: &Colocation) -> Option<()> {
+        let (term, own) = (self.group.leader_term()?, self.cluster.view.shard_id());
+        let (mut cursor, mut is_complete) = (SearchCursor::default(), false);
+        let (mut open, mut scripts) = (BTreeMap::<_, Batch>::new(), BTreeMap::new());
+        let mut time_ms = None;
+        while !is_complete {
+            let mut due = Vec::new();
+            let collect = |FoundKey { db, name, bytes, owner }: FoundKey<'_>| {
+                if owner != own {
+                    let batch = open.entry(owner).or_default();
+                    batch.keys.push((db, name.to_vec()));
+                    batch.bytes += bytes;
+                    if batch.bytes >= BATCH_BYTES {
+                        due.extend(open.remove_entry(&owner));
+                    }
+                }
+            };
+            is_complete = self.search(scope, rules, term, &mut cursor, collect).await?;
+            if is_complete {
+                due.extend(std::mem::take(&mut open));
+            }
+            for (shard, batch) in due {
+                let (values, deletions) =
+                    self.committed_engine(term).await?.export_keys(&batch.keys);
+                if values.is_empty() {
+                    continue;
+                }
+                let mut chunk = MigrationChunk { records: values.into(), ..Default::default() };
+                add_context(&mut chunk, self.engine, self.clock, scripts.entry(shard).or_default());
+                // A receiver with a slow clock has to wait for it only once.
+                chunk.now_ms = *time_ms.get_or_insert(chunk.now_ms);
+                self.send_batch(shard, rules.version, chunk).await?;
+                self.commit_batch(rules.version, &deletions).await?;
+            }
+        }
+        Some(())
+    }
+
+    /// Returns `None` unless the shard has committed it.
+    async fn send_batch(&self, shard: ShardId, version: u64, chunk: MigrationChunk) -> Option<()> {
+        let leader = self.cluster.leaders.leader_of(shard)?;
+        let is_replaced = async {
+            while self.cluster.leaders.leader_of(shard) == Some(leader) {
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        let ack = tokio::select! {
+            ack = self.cluster.migrations.send_moving_keys(leader, version, chunk) => ack?,
+            () = is_replaced => return None,
+        };
+        if ack.status() != Status::Accepting {
+            tracing::warn!(%shard, reason = %ack.reason, "failed to move colocated keys");
+            return None;
+        }
+        Some(())
+    }
+
+    async fn commit_batch(&self, version: u64, records: &[u8]) -> Option<()> {
+        self.propose(&[b"quoris.move-keys", version.to_string().as_bytes(), records]).await
+    }
+
+    /// Stores the batch that another shard sends in this version of the rules.
+    pub(crate) async fn receive_keys(
+        &self,
+        version: u64,
+        chunks: MigrationChunkStream,
+    ) -> ChunkAck {
+        let result = self.store_batch(version, chunks).await;
+        let status = if result.is_ok() { Status::Accepting } else { Status::NotReady };
+        let reason = result.err().map_or_else(String::new, |error| error.to_string());
+        ChunkAck { status: status.into(), reason, ..ChunkAck::default() }
+    }
+
+    /// `maxmemory` does not apply, because the change cannot be canceled anymore.
+    async fn store_batch(
+        &self,
+        version: u64,
+        mut chunks: MigrationChunkStream,
+    ) -> Result<(), StoreError> {
+        let chunk = chunks.next().await.ok_or(StoreError::NotReady)?;
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while let Err(error) = self.catch_up(version, chunk.now_ms) {
+            if !self.group.is_leader() || Instant::now() >= deadline {
+                return Err(error);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        let (accountant, bytes) = (&self.admission.accountant, chunk.records.len() as u64);
+        if bytes > accountant.write_bytes_max() || accountant.must_wait_for_disk(bytes) {
+            return Err(StoreError::Full);
+        }
+        propose_scripts(self.engine, self.proposals, &chunk);
+        self.commit_batch(version, &chunk.records).await.ok_or(StoreError::NotCommitted)?;
+        self.admission.eviction.record_growth(bytes);
+        Ok(())
+    }
+
+    /// Keys that a client has seen expire on the sender must not reappear here.
+    fn catch_up(&self, version: u64, time_ms: u64) -> Result<(), StoreError> {
+        if self.engine.metadata().colocation().version < version {
+            return Err(StoreError::NotReady);
+        }
+        Ok(self.clock.adopt_time(time_ms)?)
+    }
+}
+
+/// Why the sender must try again.
+#[derive(Debug, thiserror::Error)]
+enum StoreError {
+    #[error("the receiver has another leader, or another version of the rules")]
+    NotReady,
+    #[error("the receiver has run out of memory or disk space")]
+    Full,
+    #[error(transparent)]
+    Time(#[from] TimeMismatch),
+    #[error("the receiver has no quorum, or too few `databases`")]
+    NotCommitted,
+}

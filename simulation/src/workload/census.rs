@@ -1,0 +1,70 @@
+//! Census workload: commands for whole databases, while colocation rules move their keys between
+//! shards. `KEYS` must report each key once, and none may survive `FLUSHDB`.
+
+use quoris_resp::Reply;
+
+use super::Context;
+use crate::client::Outcome;
+
+/// The prefix of all its keys.
+pub(crate) const PREFIX: &str = "census:";
+const KEY_COUNT: usize = 12;
+/// No other workload uses it.
+const FLUSHED_DB: &str = "8";
+
+/// Runs until `context.stop` is set.
+pub async fn run(context: &mut Context) {
+    if context.uses_gateway {
+        let mut flusher = context.fork(1);
+        tokio::join!(list(context), flush(&mut flusher));
+    }
+}
+
+fn new_keys(context: &mut Context) -> Vec<String> {
+    let client = context.client;
+    (0..KEY_COUNT).map(|_| format!("{PREFIX}{client}:{}", context.next_value())).collect()
+}
+
+fn set_all(keys: &[String]) -> Vec<&str> {
+    ["MSET"].into_iter().chain(keys.iter().flat_map(|key| [key, "1"])).collect()
+}
+
+async fn list(context: &mut Context) {
+    let (keys, mut client) = (new_keys(context), context.connect());
+    let (pattern, mut is_stored) = (format!("{PREFIX}{}:*", context.client), false);
+    while !context.stop.get() {
+        let script = ["EVAL", "return redis.call('KEYS', ARGV[1])", "0", &pattern];
+        let command = if context.rng.percent(40) { &script[..] } else { &["KEYS", &pattern] };
+        if !is_stored {
+            is_stored = matches!(client.request(&set_all(&keys)).await, Outcome::Reply(_));
+        } else if let Outcome::Reply(Reply::Array(names)) = client.request(command).await {
+            assert_eq!(names.len(), KEY_COUNT, "KEYS has missed or repeated a key: {names:?}");
+        }
+        context.think().await;
+    }
+}
+
+async fn flush(context: &mut Context) {
+    let mut client = context.connect();
+    while !context.stop.get() {
+        context.think().await;
+        // Each flush restarts the export of a migration.
+        let mut servers = context.machines.iter().filter_map(|it| it.running_server());
+        if servers.any(|it| !it.gateway.cluster.view.topology().migrations().is_empty()) {
+            continue;
+        }
+        // A new connection would flush database 0.
+        let selected = client.request(&["SELECT", FLUSHED_DB]).await;
+        if !matches!(selected, Outcome::Reply(_)) || !client.is_connected() {
+            continue;
+        }
+        let keys = new_keys(context);
+        let exists = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+        let replies = client.pipeline(&[set_all(&keys), vec!["FLUSHDB"], exists]).await;
+        if let Some([Reply::Simple(_), Reply::Simple(_), Reply::Integer(count)]) =
+            replies.as_deref()
+        {
+            assert_eq!(*count, 0, "keys have survived FLUSHDB");
+        }
+    }
+}
