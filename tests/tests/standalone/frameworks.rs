@@ -4,6 +4,8 @@
 //! prints `busy` once three more have completed. After `stop` it prints how many jobs have failed
 //! and how many have run more than once.
 
+mod queues;
+
 use std::process::Command;
 
 use quoris_tests::binaries::root;
