@@ -22,7 +22,7 @@ const PAUSE_PER_MOVED_KIB: Duration = Duration::from_micros(20);
 
 #[derive(Default)]
 pub(super) struct Preview {
-    /// Those that change their shard.
+    /// The keys that change their shard.
     pub(super) keys: KeyTotals,
     /// A rough estimate of how long the matching keys are blocked.
     pub(super) pause: Duration,

@@ -34,7 +34,7 @@ impl KeyTotals {
 pub struct Survey {
     /// By the shard that owns them without the rule.
     pub keys: BTreeMap<ShardId, KeyTotals>,
-    /// What the shard can store without exceeding `maxmemory`, its process limit or its disk.
+    /// The smallest margin to `maxmemory`, the process limit and the disk budget.
     pub free_bytes: u64,
     /// The largest key that it can send or receive.
     pub key_bytes_max: u64,
