@@ -269,7 +269,18 @@ impl FaultProfile {
                 (2, crashes::crash_all),
                 (1, crashes::kill),
             ],
-            FaultProfile::Moves | FaultProfile::Colocation => &[
+            FaultProfile::Colocation => &[
+                (6, colocation::interrupt_move),
+                (2, crashes::crash_leader),
+                (1, crashes::crash_all),
+                (1, crashes::kill),
+                (2, network::partition),
+                (1, network::delay),
+                (1, migrations::pause),
+                (2, migrations::interrupt_cutover),
+                (1, migrations::delay_reload),
+            ],
+            FaultProfile::Moves => &[
                 (3, crashes::crash_leader),
                 (1, crashes::crash_one),
                 (1, crashes::crash_all),

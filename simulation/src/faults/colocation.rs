@@ -1,8 +1,10 @@
 //! Changes of the colocation rules, which move the keys of the workloads between shards.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use super::{Fault, describe, event};
+use crate::harness::Harness;
 use crate::profile::ClusterSpec;
 use crate::random::Random;
 use crate::workload::{census, group_database, group_prefix};
@@ -31,4 +33,46 @@ pub fn change(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
             }
         });
     })
+}
+
+/// Changes a rule, and crashes one leader `steps` simulation steps after keys have begun to move. A
+/// fault at a random time almost never falls into these few milliseconds.
+#[derive(Debug)]
+struct InterruptMove {
+    change: Rc<dyn Fault>,
+    steps: u64,
+    /// Selects among the leaders.
+    leader: usize,
+    steps_moving: Cell<u64>,
+}
+
+pub fn interrupt_move(rng: &mut Random, spec: ClusterSpec) -> Rc<dyn Fault> {
+    let (change, steps, leader) = (change(rng, spec), rng.below(25), rng.below(6) as usize);
+    Rc::new(InterruptMove { change, steps, leader, steps_moving: Cell::new(0) })
+}
+
+impl Fault for InterruptMove {
+    fn begin(&self, harness: &mut Harness) {
+        self.change.begin(harness);
+    }
+
+    fn after_step(&self, harness: &mut Harness) {
+        let is_moving =
+            || harness.nodes.topology().is_some_and(|it| it.colocation().moving().is_some());
+        if self.steps_moving.get() > self.steps || !is_moving() {
+            return;
+        }
+        let leaders = harness.nodes.leaders();
+        if self.steps_moving.replace(self.steps_moving.get() + 1) == self.steps
+            && !leaders.is_empty()
+        {
+            let node = leaders[self.leader % leaders.len()];
+            harness.log(&format!("crashing node{node} while colocated keys move"));
+            harness.nodes.crash(&mut harness.sim, node);
+        }
+    }
+
+    fn end(&self, harness: &mut Harness) {
+        harness.nodes.restart_stopped(&mut harness.sim);
+    }
 }
