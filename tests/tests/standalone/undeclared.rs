@@ -121,3 +121,39 @@ fn scripts_that_meet_each_others_keys_all_complete() {
     let committed: Option<u64> = info(cluster.nodes[0].address(), "quoris_transactions_committed");
     assert!(committed > Some(0));
 }
+
+/// The gateway also leads the shard of the short script, which must wait instead of running in between.
+#[test]
+fn an_endless_script_is_stopped_while_its_node_runs_others() {
+    let cluster = start(3, 1, &["--script-time-limit", "20"]);
+    let node = cluster.leader_of("b");
+    let (endless, short) = (&mut connect(&cluster, node), &mut connect(&cluster, node));
+    for delay_us in (0..1500).step_by(15) {
+        endless.send(&eval("redis.call('INCR', 'a') while true do end"));
+        std::thread::sleep(std::time::Duration::from_micros(delay_us));
+        short.call(&eval("return 1").replace(" 1 b", " 1 {b}other"));
+        assert!(endless.read(1).contains("script-time-limit"));
+    }
+}
+
+#[test]
+fn the_names_of_undeclared_keys_count_towards_the_size_limit() {
+    let cluster = start(3, 1, &["--script-time-limit", "0"]);
+    let script = "for i = 1, 20 do redis.call('EXISTS', string.rep('x', 1e6) .. i) end";
+    let reply = connect(&cluster, 0).call(&eval(script));
+    assert!(reply.contains("too much data"), "{reply}");
+}
+
+#[test]
+fn a_script_does_not_take_the_key_of_another_shard_for_missing() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    client.call("SET a 1");
+    for keys in ["0", "1 b", "2 a b"] {
+        let reply =
+            client.call(&format!("EVAL \"return redis.call('MEMORY', 'USAGE', 'a')\" {keys}"));
+        assert!(reply.contains("cluster-cli colocate"), "{reply}");
+    }
+    let script = "#!lua flags=no-cluster\\nreturn redis.call('GET', 'a')";
+    assert_eq!(client.call(&eval(script)), "1");
+}

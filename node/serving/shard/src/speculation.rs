@@ -280,8 +280,10 @@ impl Speculator {
                 }
             } else if self.engine.take_woken_waiters() {
                 yield_now().await;
-            } else if self.engine.try_borrow_mut().is_err() {
-                // A read-only script has yielded.
+            } else if self.clients.get().is_running_script()
+                || self.engine.try_borrow_mut().is_err()
+            {
+                // A read-only script, or one on copies, has yielded.
                 poll_fn(|cx| self.clients.get().poll_ready(cx)).await;
                 yield_now().await;
             } else if self.is_snapshot_exclusive.get() && self.engine.borrow().is_writing_snapshot()

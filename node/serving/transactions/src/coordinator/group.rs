@@ -35,7 +35,7 @@ impl Group {
             self.shards = all.into_iter().collect();
         }
         self.key_count += request.keys.len() + request.undeclared.len();
-        self.bytes += request.size_bytes();
+        self.bytes += request.size_bytes() + request.undeclared_bytes;
         for key in request.all_keys().take_while(|_| request.class == Class::Dependent) {
             let is_copied = request.copied.contains(&key.id);
             (if is_copied { &mut self.copied } else { &mut self.not_copied }).insert(key.id);

@@ -41,6 +41,8 @@ const TICK_INTERVAL: Duration = Duration::from_millis(50);
 const RUNNING_MAX: usize = 32;
 /// Only this many of the oldest waiting requests keep later ones from overtaking them.
 const PROTECTED_MAX: usize = 16;
+/// A request with no more undeclared keys can always be retried.
+const FEW_UNDECLARED_BYTES_MAX: usize = 64 << 10;
 
 /// Carries out a request of a job for one of its clients, with [`Coordinator::on_job_step`].
 pub type SendRequest =
@@ -417,7 +419,11 @@ impl Coordinator {
                         (None, Some(&shard)) => {
                             self.finish(request, Outcome::Unavailable(shard));
                         }
-                        (None, _) => self.queue.push_front(request),
+                        (None, _) if self.has_room_for(&request) => self.queue.push_front(request),
+                        (None, _) if failure == Failure::TooLarge => {
+                            self.finish(request, Outcome::TooLarge);
+                        }
+                        (None, _) => self.finish(request, Outcome::TimedOut),
                     }
                 }
             }
@@ -440,6 +446,12 @@ impl Coordinator {
             }
             _ => requests.into_iter().for_each(|request| self.finish(request, Outcome::Unknown)),
         }
+    }
+
+    /// Bounds the memory of the undeclared keys that wait for another attempt. One request always may.
+    fn has_room_for(&self, request: &Request) -> bool {
+        let queued_bytes = || self.queue.iter().map(|it| it.undeclared_bytes).sum::<usize>();
+        request.undeclared_bytes <= FEW_UNDECLARED_BYTES_MAX || queued_bytes() < BYTES_MAX / 4
     }
 
     fn finish(&mut self, request: Request, outcome: Outcome) {
@@ -481,12 +493,10 @@ impl Coordinator {
 
 /// Returns the outcome of a request whose attempt has failed, or prepares it for another one.
 fn after_failure(request: &mut Request, failure: &Failure, was_merged: bool) -> Option<Outcome> {
-    let is_too_large = request.size_bytes() > BYTES_MAX;
     let (retry, has_copies) = (&mut request.retry, !request.copied.is_empty());
     let Options { client, is_divisible, .. } = request.options;
     match failure {
         _ if request.is_canceled => return Some(Outcome::Returned),
-        _ if is_too_large => return Some(Outcome::TooLarge),
         Failure::Declined if is_divisible && has_copies => return Some(Outcome::Returned),
         Failure::Stopped(stopped, unit, error) if *stopped == client => {
             return Some(request.rejection(*unit, error));

@@ -152,7 +152,8 @@ pub struct Request {
     pub(super) colocation_version: u64,
     /// The keys that its scripts have accessed without declaring them, by database and name.
     pub(super) undeclared: BTreeMap<(u16, Vec<u8>), Key>,
-    undeclared_bytes: usize,
+    /// The sum of their [`name_cost_bytes`].
+    pub(super) undeclared_bytes: usize,
     /// A unit has keys on several shards.
     spans_shards: bool,
     /// It gives the time to a script without keys, and logs its messages.
@@ -381,7 +382,7 @@ impl Request {
     /// Notes a key for the next attempt.
     pub(super) fn add_undeclared(&mut self, name: &[u8], key: Key) {
         if self.undeclared.insert((key.db, name.to_vec()), key).is_none() {
-            self.undeclared_bytes += name.len();
+            self.undeclared_bytes += name_cost_bytes(name);
         }
     }
 
@@ -445,7 +446,7 @@ impl Request {
 
     pub(super) fn size_bytes(&self) -> usize {
         let ends = self.calls.first().zip(self.calls.last());
-        ends.map_or(0, |(first, last)| last.bytes.end - first.bytes.start) + self.undeclared_bytes
+        ends.map_or(0, |(first, last)| last.bytes.end - first.bytes.start)
     }
 
     /// The keys on which it blocks, if it is a blocking command.
@@ -547,6 +548,12 @@ impl Request {
             }
         }
     }
+}
+
+/// The memory for an undeclared key, without its value. The request, the job, the steps and the leader
+/// each have its name.
+pub(super) fn name_cost_bytes(name: &[u8]) -> usize {
+    256 + 8 * name.len()
 }
 
 impl Key {

@@ -22,6 +22,7 @@ pub(super) struct ScriptFiber<F: Frontend, T: 'static> {
     request: Option<ForwardedId>,
     /// It waits for another shard, and does not count as running.
     is_waiting: bool,
+    has_started: bool,
 }
 
 impl<F: Frontend, T> ScriptFiber<F, T> {
@@ -33,13 +34,21 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
     ) -> std::io::Result<Self> {
         let fiber = Fiber::start(&service.scripts.fiber_control, body)?;
         let request = service.fatal_requests().running();
-        Ok(ScriptFiber { service, fiber: Some(fiber), request, is_waiting: false })
+        Ok(ScriptFiber {
+            service,
+            fiber: Some(fiber),
+            request,
+            is_waiting: false,
+            has_started: false,
+        })
     }
 
     /// Runs one time slice, and returns the result if the closure has returned.
     pub(super) fn run_slice(&mut self) -> Option<T> {
         let (scripts, engine) = (&self.service.scripts, &self.service.engine);
         let fiber = self.fiber.as_mut().expect("the closure has not returned");
+        let has_yielded = std::mem::replace(&mut self.has_started, true) && !self.is_waiting;
+        debug_assert_eq!(scripts.is_running(), has_yielded, "one fiber runs at a time");
         scripts.slice_started_at.set(Instant::now());
         let work = if engine.is_committed() { Work::Read } else { Work::UncommittedWrite };
         let _executing = self.service.begin_work(work);
@@ -64,7 +73,7 @@ impl<F: Frontend, T> ScriptFiber<F, T> {
         }
         if scripts.has_yielded.take() {
             scripts.is_aborted.set(false);
-            scripts.apply_waker.take().into_iter().for_each(std::task::Waker::wake);
+            scripts.idle_wakers.take().into_iter().for_each(std::task::Waker::wake);
             self.service.frontend().on_event(ShardEvent::ScriptEnded);
         }
         result

@@ -65,8 +65,8 @@ pub(crate) struct ScriptState {
     can_reload: Cell<bool>,
     /// The encoded request of the current script, if it is a function.
     function_request: RefCell<Vec<u8>>,
-    /// Waker of the task that is waiting to apply entries.
-    apply_waker: RefCell<Option<Waker>>,
+    /// The tasks that are waiting to apply or execute entries.
+    idle_wakers: RefCell<Vec<Waker>>,
     copies: copies::CopyState,
 }
 
@@ -103,7 +103,7 @@ impl ScriptState {
             wants_reload: Cell::new(false),
             can_reload: Cell::new(false),
             function_request: RefCell::default(),
-            apply_waker: RefCell::default(),
+            idle_wakers: RefCell::default(),
             copies: copies::CopyState::new(),
         }
     }
@@ -133,7 +133,10 @@ impl ScriptState {
         if !self.is_running() {
             return Poll::Ready(());
         }
-        *self.apply_waker.borrow_mut() = Some(cx.waker().clone());
+        let mut wakers = self.idle_wakers.borrow_mut();
+        if !wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
+            wakers.push(cx.waker().clone());
+        }
         Poll::Pending
     }
 

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::{Attempt, Failure, Peer, Phase};
 use crate::coordinator::plan::{COPY_BYTES_MAX, CopyOrigin, ShardPlan};
-use crate::coordinator::request::{Key, Request};
+use crate::coordinator::request::{Key, Request, name_cost_bytes};
 use crate::locks::{LockedKey, Mode, NameHash};
 use crate::{BYTES_MAX, ClientId};
 
@@ -104,6 +104,8 @@ impl Attempt {
             if !routes.connected.contains(&key.shard) {
                 return Err(Failure::Unavailable(key.shard));
             }
+            let cost_bytes = if is_loaded { 0 } else { name_cost_bytes(&name) };
+            self.spare_bytes = self.spare_bytes.checked_sub(cost_bytes).ok_or(Failure::TooLarge)?;
             self.requests[position].add_undeclared(&name, key);
             // The watches of later requests were checked before this write.
             let mut later =
@@ -129,7 +131,6 @@ impl Attempt {
             let load = [LOAD.spec.name.as_bytes(), &name, COPY_BYTES_MAX];
             encode_command(reads.next(db, Protocol::Resp2), load.into_iter());
             self.plan.copies.push(CopyOrigin { shard, db, id, remote_bytes: 0 });
-            self.spare_bytes = self.spare_bytes.checked_sub(name.len()).ok_or(Failure::TooLarge)?;
             keys.push(CopiedKey { db, name, may_change, shard, ..CopiedKey::default() });
         }
         for (at, (locked, reads)) in steps {

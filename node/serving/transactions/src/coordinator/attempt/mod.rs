@@ -153,6 +153,7 @@ impl Attempt {
             true if requests[0].copied.is_empty() => limits.reply_bytes_max,
             true => copy_bytes_max,
         };
+        let undeclared_bytes = requests.iter().map(|it| it.undeclared_bytes).sum();
         let mut attempt = Attempt {
             id,
             plan: Plan::new(&requests, &shards, retry.is_exclusive),
@@ -167,7 +168,7 @@ impl Attempt {
             has_released: false,
             caller: None,
             computing_since: None,
-            spare_bytes: copy_bytes_max.max(SMALL_BYTES_MAX),
+            spare_bytes: copy_bytes_max.max(SMALL_BYTES_MAX).saturating_sub(undeclared_bytes),
             causal_time_ms: 0,
             reply_bytes_max,
             outputs: VecDeque::new(),

@@ -187,6 +187,11 @@ impl<W: Backend> Dispatcher<W> {
         let found = rules::resolve_call(cx, self.backend.engine_version(), args)?;
         check_permissions()?;
         let Some(command) = found else {
+            let catalog = cx.scripting.catalog();
+            if let Some((number, _)) = catalog.find(args) {
+                let command = catalog.entries()[usize::from(number)].command;
+                self.slots.check_node_command(cx, command, args)?;
+            }
             cx.scripting.copies.as_deref().map_or(Ok(()), Copies::prepare_node_command)?;
             cx.probe_all_keys();
             return Ok(CallTarget::Node);

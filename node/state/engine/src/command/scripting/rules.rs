@@ -214,7 +214,7 @@ impl SlotRestriction {
             self.spans_shards.set(control.is_some_and(|it| it.withdraw()));
             self.spans_shards.get()
         };
-        let Some(Violation { mut error, key }) = self.find_violation(cx, command, args) else {
+        let Some(Violation { error, key }) = self.find_violation(cx, command, args) else {
             let is_blocked = |index, _| cx.keyspace.placement().is_blocked(cx.db, args.get(index));
             let must_wait = self.is_multi_shard
                 && !self.precedes_rule_change
@@ -235,6 +235,33 @@ impl SlotRestriction {
             }
             _ => {}
         }
+        self.refuse(cx, command, args, Violation { error, key })
+    }
+
+    /// Like [`SlotRestriction::check`], for a command that sees only the keys of this node.
+    pub(super) fn check_node_command(
+        &self,
+        cx: &ReadCx<'_>,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> Result {
+        let is_checked = self.is_checked.get() && command.spec.accepts(args.len());
+        let first_key = is_checked.then(|| command.find_key(args, |_, _| true)).flatten();
+        let violation = first_key.and_then(|index| match cx.scripting.copies {
+            Some(_) => Some(Violation { error: OTHER_SHARDS, key: args.get(index) }),
+            None => self.find_violation(cx, command, args),
+        });
+        violation.map_or(Ok(()), |violation| self.refuse(cx, command, args, violation))
+    }
+
+    /// Counts the violation. A single shard then allows the command.
+    fn refuse(
+        &self,
+        cx: &ReadCx<'_>,
+        command: &Command,
+        args: &Args<'_>,
+        Violation { mut error, key }: Violation<'_>,
+    ) -> Result {
         cx.scripting.copies.as_deref().map_or(Ok(()), Copies::decline_if_possible)?;
         // No rule covers several databases.
         if let Some(script) = self.standalone.as_ref().filter(|script| script.db == cx.db)

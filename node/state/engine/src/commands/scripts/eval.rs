@@ -14,7 +14,7 @@ use crate::command::context::{ReadCx, ScriptCx};
 use crate::command::growth::MemoryGrowth;
 use crate::command::scripting::{
     NO_REPLICAS, READ_ONLY_REPLICA, ReadDispatcher, ReadOnlyReason, Script, ScriptFlags,
-    ScriptHost, ScriptParams, Sha, WRITE_SCRIPT_IN_RO_COMMAND,
+    ScriptHost, ScriptParams, Scripting, Sha, WRITE_SCRIPT_IN_RO_COMMAND,
 };
 use crate::command::spec::{
     AcrossShards, Arg, Flags, Group, ScriptRole, Spec, integer, key, string,
@@ -177,7 +177,7 @@ pub(in crate::commands) fn run_as_write(
     parameters: ScriptParams<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    check_no_cluster_flag(&cx.entry.settings(), script.flags)?;
+    check_no_cluster_flag(&cx.entry.settings(), &cx.entry.scripting(), script.flags)?;
     if cx.entry.settings().out_of_memory && script.flags.is_denyoom() {
         return Err(SCRIPT_OOM);
     }
@@ -190,7 +190,7 @@ pub(in crate::commands) fn run_as_read(
     parameters: ScriptParams<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    check_no_cluster_flag(cx.settings, script.flags)?;
+    check_no_cluster_flag(cx.settings, cx.scripting, script.flags)?;
     if script.flags.declares_writes() {
         match cx.scripting.reads.read_only_reason() {
             ReadOnlyReason::Declared => return Err(WRITE_SCRIPT_IN_RO_COMMAND),
@@ -202,8 +202,10 @@ pub(in crate::commands) fn run_as_read(
     cx.scripting.borrow_host()?.run(script, parameters, &mut dispatcher, reply)
 }
 
-fn check_no_cluster_flag(settings: &Settings, flags: ScriptFlags) -> Result {
-    let is_rejected = settings.multi_shard && flags.has(ScriptFlags::NO_CLUSTER);
+fn check_no_cluster_flag(settings: &Settings, scripting: &Scripting, flags: ScriptFlags) -> Result {
+    let is_rejected = settings.multi_shard
+        && flags.has(ScriptFlags::NO_CLUSTER)
+        && !scripting.hooks.as_ref().is_some_and(|it| it.has_standalone_client());
     if is_rejected { Err(NO_CLUSTER) } else { Ok(()) }
 }
 
