@@ -3,6 +3,8 @@
 //!
 //! With three shards, the keys `b`, `c` and `a` are on the first, the second and the third.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use quoris_tests::client::info;
 use quoris_tests::wait;
 
@@ -127,13 +129,26 @@ fn scripts_that_meet_each_others_keys_all_complete() {
 fn an_endless_script_is_stopped_while_its_node_runs_others() {
     let cluster = start(3, 1, &["--script-time-limit", "20"]);
     let node = cluster.leader_of("b");
-    let (endless, short) = (&mut connect(&cluster, node), &mut connect(&cluster, node));
-    for delay_us in (0..1500).step_by(15) {
-        endless.send(&eval("redis.call('INCR', 'a') while true do end"));
-        std::thread::sleep(std::time::Duration::from_micros(delay_us));
-        short.call(&eval("return 1").replace(" 1 b", " 1 {b}other"));
-        assert!(endless.read(1).contains("script-time-limit"));
-    }
+    let is_done = &AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for number in 0..4 {
+            let mut client = connect(&cluster, node);
+            let script = format!("EVAL \"return redis.call('INCR', KEYS[1])\" 1 {{b}}{number}");
+            scope.spawn(move || {
+                while !is_done.load(Ordering::Relaxed) {
+                    client.call(&script);
+                }
+            });
+        }
+        let (mut client, script) =
+            (connect(&cluster, node), "redis.call('INCR', '{a}x') while true do end");
+        let request = format!("EVAL \"{script}\" 2 a c");
+        let endless =
+            scope.spawn(move || (0..40).map(|_| client.call(&request)).collect::<Vec<_>>());
+        let replies = endless.join();
+        is_done.store(true, Ordering::Relaxed);
+        assert!(replies.unwrap().iter().all(|reply| reply.contains("script-time-limit")));
+    });
 }
 
 #[test]
