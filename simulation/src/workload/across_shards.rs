@@ -72,9 +72,12 @@ async fn remove_and_mark(context: &mut Context) -> BTreeMap<u64, u64> {
 
 /// Returns the values and markers that it has read together.
 async fn read_both(context: &mut Context) -> Vec<(u64, u64)> {
-    const SCRIPT: &str = "return {redis.call('GET', ARGV[1]), redis.call('GET', ARGV[2])}";
+    // The marker is read long after the value.
+    const SCRIPT: &str = "local value = redis.call('GET', ARGV[1]) \
+        for i = 1, 10 do redis.call('EXISTS', ARGV[2] .. i) end \
+        return {value, redis.call('GET', ARGV[2])}";
     // The field is read long after its shard has granted the first lock.
-    const FIELD_SCRIPT: &str = "for i = 1, 5 do redis.call('EXISTS', ARGV[2] .. i) end \
+    const FIELD_SCRIPT: &str = "for i = 1, 25 do redis.call('EXISTS', ARGV[2] .. i) end \
         local marker = redis.call('GET', ARGV[2]) return {redis.call('HGET', ARGV[1], 'f'), marker}";
     let ([key, marker_key], mut client) = (keys(context, "marked"), context.connect());
     let declared = format!("{key}:declared");
@@ -229,23 +232,26 @@ async fn change_large_values(mut context: Context) {
 /// same slot or of another.
 async fn pipeline_scripts(context: &mut Context) {
     const SCRIPT: &str = "local value = redis.call('INCR', KEYS[1]) \
-        if ARGV[1] ~= '' then redis.pcall('INCR', ARGV[1]) end \
-        return {value, ARGV[1] == '' or redis.pcall('EXISTS', ARGV[1])}";
+        if ARGV[1] == '' then return {value, 1} end \
+        local is_repeated = redis.call('SET', KEYS[1] .. ':last', ARGV[2], 'GET') == ARGV[2] \
+        redis.pcall('INCR', ARGV[1]) \
+        return {value, is_repeated and 0 or redis.pcall('EXISTS', ARGV[1])}";
     let (keys, mut client) = (keys(context, "pipelined"), context.connect());
     let undeclared = keys.clone().map(|key| format!("{key}:undeclared"));
     while !context.stop.get() {
         // Commands for one shard form one request.
         let stride = 1 + context.rng.below(3) as usize;
+        let ids: Vec<_> = (0..6).map(|_| context.next_value().to_string()).collect();
         let request = |index: usize| {
             let other = &undeclared[context.rng.below(2) as usize];
             let other = if context.rng.percent(15) { other } else { "" };
-            vec!["EVAL", SCRIPT, "1", &keys[index / stride % 2], other]
+            vec!["EVAL", SCRIPT, "1", &keys[index / stride % 2], other, &ids[index]]
         };
         let requests: Vec<_> = (0..6).map(request).collect();
         let mut latest = [0; 2];
         for (index, outcome) in client.pipeline_outcomes(&requests).await.into_iter().enumerate() {
             let Some([Reply::Integer(value), exists]) = pair(outcome) else { continue };
-            assert_eq!(exists, Reply::Integer(1), "a script has lost its undeclared key");
+            assert_eq!(exists, Reply::Integer(1), "a script was repeated, or has lost a key");
             assert!(
                 std::mem::replace(&mut latest[index / stride % 2], value) < value,
                 "scripts were reordered"

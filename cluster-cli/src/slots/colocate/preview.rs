@@ -61,7 +61,8 @@ impl Preview {
             Err(Obstacle::LargeKey { shard, bytes, bytes_max }) => {
                 return Err(CliError::aborted(format!(
                     "{scope} matches a key of {} on shard {}, but only keys of up to {} can move; \
-                     find it with `cluster-cli top`, and shrink or delete it",
+                     find it with `cluster-cli top`, and shrink or delete it. A limit below 64 MiB \
+                     means that a node is short of memory, and rises with that",
                     format_bytes(bytes),
                     letter(shard),
                     format_bytes(bytes_max)

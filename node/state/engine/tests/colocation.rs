@@ -120,6 +120,17 @@ fn the_search_finds_a_key_that_swapdb_moves_behind_its_cursor() {
 }
 
 #[test]
+fn a_step_of_the_search_visits_few_keys_with_long_names() {
+    let mut session = Session::new(3);
+    (0..200)
+        .for_each(|n| _ = run(&mut session, &format!("SET a:{{b}}{n}{} 1", "x".repeat(20_000))));
+    let (scope, cursor) = ("prefix a:".parse().expect("a scope"), &mut SearchCursor::default());
+    let (work, mut count) = (&mut WorkBudget::with_limit(4000), 0);
+    session.engine.keyspace().search(&scope, cursor, work, &mut |_, _, _| count += 1);
+    assert!((1..100).contains(&count), "{count}");
+}
+
+#[test]
 fn keys_are_stored_and_deleted_only_in_the_version_in_which_they_move() {
     let mut session = Session::new(3);
     run(&mut session, "SET a:1 old");

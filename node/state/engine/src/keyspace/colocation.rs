@@ -250,11 +250,12 @@ impl Keyspace {
             }
             let table = usize::from(cursor.table);
             let next =
-                database.scan_slot(table, cursor.position, &mut 64, &self.hasher, &mut |it| {
+                database.scan_slot(table, cursor.position, &mut 8, &self.hasher, &mut |it| {
                     if scope.matches(db, it.key()) {
                         visit(db, it.key(), it.memory_bytes() + TABLE_BYTES_PER_KEY);
                     }
-                    work.charge(1);
+                    // The caller may keep the names of a whole step.
+                    work.charge(1 + it.key().len() / 64);
                 });
             work.charge(usize::from(cursor.table.is_multiple_of(EMPTY_TABLES_PER_UNIT)));
             cursor.table += u16::from(next.is_none());
