@@ -81,6 +81,10 @@ impl NodeSettings {
         if let Some(timeout_ms) = spec.standalone_timeout_ms {
             settings.set("standalone-port", STANDALONE_PORT);
             settings.set("standalone-timeout", timeout_ms);
+            // The round trips of a script across shards count towards its limit.
+            if spec.shards > 1 {
+                settings.set("script-time-limit", 100);
+            }
         }
         if spec.is_in_memory {
             settings.set("persistence", "none");

@@ -74,10 +74,10 @@ async fn remove_and_mark(context: &mut Context) -> BTreeMap<u64, u64> {
 async fn read_both(context: &mut Context) -> Vec<(u64, u64)> {
     // The marker is read long after the value.
     const SCRIPT: &str = "local value = redis.call('GET', ARGV[1]) \
-        for i = 1, 10 do redis.call('EXISTS', ARGV[2] .. i) end \
+        for i = 1, 8 do redis.call('EXISTS', ARGV[2] .. i) end \
         return {value, redis.call('GET', ARGV[2])}";
     // The field is read long after its shard has granted the first lock.
-    const FIELD_SCRIPT: &str = "for i = 1, 25 do redis.call('EXISTS', ARGV[2] .. i) end \
+    const FIELD_SCRIPT: &str = "for i = 1, 10 do redis.call('EXISTS', ARGV[2] .. i) end \
         local marker = redis.call('GET', ARGV[2]) return {redis.call('HGET', ARGV[1], 'f'), marker}";
     let ([key, marker_key], mut client) = (keys(context, "marked"), context.connect());
     let declared = format!("{key}:declared");
