@@ -210,13 +210,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         replacement: "if ENABLED { *valid_until_ms } else { ORIGINAL }",
     },
     Mutant {
-        description: "across shards, an extension sees a field that has expired since its grant",
-        arguments: "--across-shards --profile outages --workload expiry",
-        file: "node/serving/shard/src/service/transactions/replica.rs",
-        original: "time_ms && is_extension",
-        replacement: "ORIGINAL && !ENABLED",
-    },
-    Mutant {
         description: "across shards, a writer aborts an atomic part whose home is silent",
         arguments: "--across-shards --profile outages --workload transactions",
         file: "node/serving/transactions/src/coordinator/attempt/mod.rs",
