@@ -111,10 +111,10 @@ fn requests_with_unnamed_keys_are_refused_with_their_rule() {
     for (commands, rule) in [
         ("MULTI; SET a 1; DBSIZE; EXEC", "--db 0"),
         ("MULTI; SET job:{a} 1; SCRIPT FLUSH; DEL job:{b}; EXEC", "--prefix job:"),
-        ("EVAL \"redis.call('INCR', 'job:3')\" 2 job:{a} job:{b}", "--prefix job:"),
+        ("EVAL \"redis.call('MEMORY', 'USAGE', 'job:3')\" 2 job:{a} job:{b}", "--prefix job:"),
         ("XREADGROUP GROUP g c BLOCK 0 CLAIM 9 STREAMS a b > >", "--db 0"),
         // These keys are on one shard.
-        ("EVAL \"redis.call('INCR', '{b}x')\" 2 b f", "--db 0"),
+        ("EVAL \"redis.call('SORT', 'b', 'GET', '{b}*')\" 2 b f", "--db 0"),
         ("SELECT 3; SORT a BY weight:* STORE b", "--db 3"),
     ] {
         let replies = client.call(commands);
