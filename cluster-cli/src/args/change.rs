@@ -88,7 +88,7 @@ pub struct AddShard {
     #[arg(long)]
     pub empty: bool,
     /// Do not first colocate the databases in which standalone clients send requests that cannot
-    /// run across shards, such as scripts with undeclared keys; those requests then fail
+    /// run across shards, or many scripts with keys of several slots; those then fail or are slower
     #[arg(long)]
     pub no_colocate: bool,
     /// How long to wait for the shard to form

@@ -72,8 +72,8 @@ pub(super) fn check(status: &ClusterStatus) -> Vec<Finding> {
                 command.to_uppercase()
             ),
             "They get CROSSSLOT. A colocation rule stores such keys in one slot, and therefore on \
-             one shard. Only the standalone port serves them then. The rule is refused while \
-             matching keys exist on several shards.",
+             one shard. Only the standalone port serves them then. Existing keys are \
+             unavailable while they move there.",
         );
         finding.with_fix(format_args!("colocate --{scope} --node {}", node.address))
     }));
@@ -88,8 +88,8 @@ pub(super) fn check(status: &ClusterStatus) -> Vec<Finding> {
             (pluralize(count.requests, "request"), count.scope, count.command.to_uppercase());
         let finding = Finding::advice(
             format!("{requests} across shards {cost}: {scope}, such as {command}"),
-            "They would be faster on one shard. A colocation rule is refused while matching keys \
-             exist on several shards.",
+            "They would be faster on one shard. A colocation rule moves their keys there, and \
+             they are unavailable meanwhile.",
         );
         finding.with_fix(format_args!("colocate --{scope} --node {}", node.address))
     }));
