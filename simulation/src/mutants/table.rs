@@ -495,6 +495,20 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         replacement: "(ENABLED || ORIGINAL)",
     },
     Mutant {
+        description: "a script reads a database before the prepared parts are finished",
+        arguments: "--across-shards --workload census",
+        file: "node/serving/transactions/src/participant.rs",
+        original: "lock.slot_ranges.is_empty()",
+        replacement: "ENABLED || ORIGINAL",
+    },
+    Mutant {
+        description: "a script that has read a database unlocks its keys before the decision",
+        arguments: "--across-shards --workload census",
+        file: "node/serving/transactions/src/coordinator/attempt/mod.rs",
+        original: "self.has_read_database && self.plan.home.is_some()",
+        replacement: "!ENABLED && ORIGINAL",
+    },
+    Mutant {
         description: "a command for all slots continues after keys have moved",
         arguments: "--profile colocation --workload census",
         file: "node/serving/forwarding/src/gateway/split.rs",

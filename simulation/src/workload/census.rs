@@ -1,5 +1,6 @@
 //! Census workload: commands for whole databases, while colocation rules move their keys between
-//! shards. `KEYS` must report each key once, and none may survive `FLUSHDB`.
+//! shards. `KEYS` must report each key once, and none may survive `FLUSHDB`. Scripts that share a
+//! declared key must list each other's writes.
 
 use quoris_resp::Reply;
 
@@ -15,8 +16,8 @@ const FLUSHED_DB: &str = "8";
 /// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     if context.uses_gateway {
-        let mut flusher = context.fork(1);
-        tokio::join!(list(context), flush(&mut flusher));
+        let (mut flusher, mut holder) = (context.fork(1), context.fork(2));
+        tokio::join!(list(context), flush(&mut flusher), hold(&mut holder));
     }
 }
 
@@ -39,6 +40,22 @@ async fn list(context: &mut Context) {
             is_stored = matches!(client.request(&set_all(&keys)).await, Outcome::Reply(_));
         } else if let Outcome::Reply(Reply::Array(names)) = client.request(command).await {
             assert_eq!(names.len(), KEY_COUNT, "KEYS has missed or repeated a key: {names:?}");
+        }
+        context.think().await;
+    }
+}
+
+/// Replaces the only key that matches a pattern, like a semaphore that is built on `KEYS`.
+async fn hold(context: &mut Context) {
+    const SCRIPT: &str = "local held = redis.call('KEYS', KEYS[1] .. ':*') \
+                          for _, key in ipairs(held) do redis.call('DEL', key) end \
+                          redis.call('SET', KEYS[1] .. ':' .. ARGV[1], 1) return #held";
+    let (mut client, name) = (context.connect(), format!("{PREFIX}holder"));
+    while !context.stop.get() {
+        let token = format!("{}:{}", context.next_value(), context.client);
+        let outcome = client.request(&["EVAL", SCRIPT, "1", &name, &token]).await;
+        if let Outcome::Reply(Reply::Integer(count)) = outcome {
+            assert!(count <= 1, "a script has missed the write of an earlier one");
         }
         context.think().await;
     }

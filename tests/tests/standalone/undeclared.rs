@@ -124,6 +124,23 @@ fn scripts_that_meet_each_others_keys_all_complete() {
     assert!(committed > Some(0));
 }
 
+/// Each call replaces the only key that matches, so it must see what the call before it has written.
+#[test]
+fn scripts_that_share_a_key_list_each_others_writes() {
+    let cluster = start(3, 1, &["--standalone-timeout", "100000"]);
+    let script = "local held = redis.call('KEYS', 'holder:*') \
+                  for _, key in ipairs(held) do redis.call('DEL', key) end \
+                  redis.call('SET', 'holder:' .. ARGV[1], 1) return #held";
+    connect(&cluster, 0).call("SET holder:first 1");
+    std::thread::scope(|scope| {
+        for node in 0..6 {
+            let mut client = connect(&cluster, node % 3);
+            let call = move |n| assert_eq!(client.call(&format!("{} {node}:{n}", eval(script))), "1");
+            scope.spawn(move || (0..50).for_each(call));
+        }
+    });
+}
+
 /// The gateway also leads the shard of the short script, which must wait instead of running in between.
 #[test]
 fn an_endless_script_is_stopped_while_its_node_runs_others() {

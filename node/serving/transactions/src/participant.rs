@@ -196,6 +196,8 @@ pub struct Participant {
     open: Entry,
     /// The steps whose entry has an unknown outcome. They get a barrier at the next tick.
     interrupted: Vec<(Origin, TransactionId, Pending)>,
+    /// The reads of a database, with the parts that must finish first.
+    database_reads: BTreeMap<TransactionId, (Origin, Pending, BTreeSet<TransactionId>)>,
     subscriptions: BTreeMap<LockId, BTreeSet<Origin>>,
     writes_paused_until: Option<Instant>,
     outputs: VecDeque<Output>,
@@ -294,16 +296,31 @@ impl Participant {
         for key in &lock.subscriptions {
             self.subscriptions.entry(*key).or_default().insert(origin);
         }
-        let (locks, waits) = (replica.lock_set(&lock.keys), lock.waits);
+        let (locks, waits, parts) =
+            (replica.lock_set(&lock.keys), lock.waits, self.parts_before(&lock));
         let transaction =
             Transaction { origin, lock, state: State::Requested, since: now, is_new_grant: false };
         self.transactions.insert(id, transaction);
         match self.locks.request(Owner::Transaction(id), locks, now) {
+            Access::Granted if !parts.is_empty() => {
+                self.database_reads.insert(id, (origin, Pending::Grant, parts));
+                Ok(())
+            }
             Access::Granted => self.grant(id, /* follows_barrier */ false, replica),
             Access::Queued if waits => Ok(()),
             Access::Queued => Err(reply(Status::Conflict)),
             Access::Stuck => Err(reply(Status::Unavailable)),
         }
+    }
+
+    /// The parts that a read of a database must wait for. It takes no locks, and the transaction of
+    /// such a part may have committed and released its keys on other shards. A part waits for no
+    /// lock, so this cannot deadlock.
+    fn parts_before(&self, lock: &Lock) -> BTreeSet<TransactionId> {
+        if lock.slot_ranges.is_empty() {
+            return BTreeSet::new();
+        }
+        self.logged().map(|(id, _)| id).collect()
     }
 
     fn grant(
@@ -356,6 +373,11 @@ impl Participant {
         let mut keys = Vec::from(std::mem::take(held));
         keys.extend_from_slice(&lock.keys);
         *held = keys.into();
+        let parts = self.parts_before(&lock);
+        if !parts.is_empty() {
+            self.database_reads.insert(id, (origin, Pending::Extension(Box::new(lock)), parts));
+            return Ok(());
+        }
         self.read_extension(origin, id, lock, /* follows_barrier */ false, replica)
     }
 
@@ -503,6 +525,9 @@ impl Participant {
     fn remove(&mut self, id: TransactionId, now: Instant) {
         self.transactions.remove(&id);
         self.locks.release(Owner::Transaction(id), now);
+        self.database_reads.remove(&id);
+        let reads = self.database_reads.extract_if(.., |_, it| it.2.remove(&id) && it.2.is_empty());
+        self.open.pending.extend(reads.map(|(id, (origin, pending, _))| (origin, id, pending)));
     }
 
     /// Logs a commit, abort or forget that follows from another shard's [`Resolution`].

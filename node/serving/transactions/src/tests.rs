@@ -88,6 +88,33 @@ fn transactions_are_atomic_and_serializable_under_random_faults() {
     });
 }
 
+#[test]
+fn a_late_attempt_does_not_wait_for_a_hung_shard_beyond_the_request_timeout() {
+    let World { topology, now: start, .. } = World::new(1);
+    let (mut coordinator, bytes) = (Coordinator::new(1), encode(&["MGET {b} {c}".into()]));
+    let options = Options { client: 1, database_count: 1, ..Options::default() };
+    let mut request = Request::new(options, bytes.clone().into(), 1);
+    request.add_unit(0..bytes.len(), 0, &topology).unwrap();
+    let shards = request.find_shards();
+    coordinator.submit(request, shards, start);
+    let (cx, mut steps) = (Context::from_waker(Waker::noop()), Vec::new());
+    for elapsed in (0..).map(|round| round * ROUND) {
+        assert!(elapsed <= LIMITS.request_timeout + 2 * LIMITS.step_timeout, "it still waits");
+        if elapsed == LIMITS.request_timeout - 5 * ROUND {
+            for (shard, id) in steps.drain(..) {
+                coordinator.on_reply(shard, id, reply(Status::Conflict), start + elapsed);
+            }
+        }
+        while let Poll::Ready(output) = coordinator.poll(&cx, &LIMITS, start + elapsed) {
+            match output {
+                coordinator::Output::Send(shard, id, _) => steps.push((shard, id)),
+                coordinator::Output::Finished(_, Outcome::TimedOut) => return,
+                _ => panic!("the request has ended otherwise"),
+            }
+        }
+    }
+}
+
 fn key_lock(name: &[u8]) -> LockId {
     lock_id(Slot::of_key(name), name)
 }

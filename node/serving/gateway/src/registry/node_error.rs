@@ -44,7 +44,7 @@ errors! {
     DIVERGED = "CLUSTERDOWN This node has diverged from its shard and is being rebuilt";
     /// Leadership or the quorum was lost before the request reached any log, and no new leader is
     /// known. Nothing was executed: retry.
-    TRY_AGAIN = "TRYAGAIN The request was not executed: the shard has no quorum, is electing a leader, is reloading its data, is running a long script or has its keys locked";
+    TRY_AGAIN = "TRYAGAIN The request was not executed: the shard has no quorum, is electing a leader, is reloading its data, is running a long script, or its keys are locked or moving for a colocation rule";
     /// Leadership or the quorum was lost while the write was in flight. It may have been executed
     /// or may still be, so a client that retries must tolerate executing it twice.
     OUTCOME_UNKNOWN = with_code!(OutcomeUnknown, "ERR outcome unknown: leadership or quorum was lost while this write was being replicated");

@@ -14,7 +14,7 @@ use quoris_proto::migration::chunk_ack::Status;
 use quoris_proto::migration::{ChunkAck, MigrationChunk};
 use quoris_topology::ShardId;
 use quoris_types::colocation::{Colocation, Scope};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{ColocationSync, FoundKey, RETRY_INTERVAL};
 use crate::migration::{add_context, propose_scripts};
@@ -26,6 +26,9 @@ const BATCH_BYTES: u64 = 1 << 20;
 /// How long a receiver waits for the sender's version of the rules, and for its time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How long a sender waits after the receiver has refused a batch.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// Keys for one shard, with their databases.
 #[derive(Default)]
@@ -78,17 +81,19 @@ impl ColocationSync<'_> {
     /// Returns `None` unless the shard has committed it.
     async fn send_batch(&self, shard: ShardId, version: u64, chunk: MigrationChunk) -> Option<()> {
         let leader = self.cluster.leaders.leader_of(shard)?;
-        let is_replaced = async {
+        let is_replaced = || async {
             while self.cluster.leaders.leader_of(shard) == Some(leader) {
                 sleep(RETRY_INTERVAL).await;
             }
         };
         let ack = tokio::select! {
             ack = self.cluster.migrations.send_moving_keys(leader, version, chunk) => ack?,
-            () = is_replaced => return None,
+            () = is_replaced() => return None,
         };
         if ack.status() != Status::Accepting {
             tracing::warn!(%shard, reason = %ack.reason, "failed to move colocated keys");
+            // A full receiver stays so for long. A new leader is tried at once.
+            let _ = timeout(REFUSAL_DELAY, is_replaced()).await;
             return None;
         }
         Some(())

@@ -312,10 +312,11 @@ impl Coordinator {
     /// Starts the requests that conflict with no running transaction, and with no older request
     /// that waits for one.
     fn schedule(&mut self, limits: &Limits, now: Instant) {
-        let is_overdue = |at| now - at >= limits.request_timeout;
-        self.dequeue(|it, waiters| match it.submitted_at {
-            Some(at) if is_overdue(at) => Some(Outcome::TimedOut),
-            _ => waiters.may_skip_attempt(it).then_some(Outcome::Blocked(None)),
+        self.dequeue(|it, waiters| {
+            if it.is_overdue(limits, now) {
+                return Some(Outcome::TimedOut);
+            }
+            waiters.may_skip_attempt(it).then_some(Outcome::Blocked(None))
         });
         // A transaction that waits for a failed shard must not delay the requests for others.
         let is_active = |it: &&Attempt| now - it.started_at < limits.step_timeout;

@@ -386,6 +386,10 @@ impl Request {
         }
     }
 
+    pub(super) fn is_overdue(&self, limits: &super::Limits, now: Instant) -> bool {
+        self.submitted_at.is_some_and(|at| now - at >= limits.request_timeout)
+    }
+
     /// Has the next attempt copy all keys that it writes. Returns false if this one does.
     pub(super) fn copy_written_keys(&mut self) -> bool {
         let count = self.copied.len();

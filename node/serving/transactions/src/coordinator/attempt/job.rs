@@ -155,6 +155,7 @@ impl Attempt {
         let (at, mut reads) = (self.index_or_add(shard, routes)?, CommandList::default());
         reads.next(db, Protocol::Resp2).extend_from_slice(command);
         let (reads, slot_ranges) = (reads.into_bytes().into(), routes.topology.slot_bounds(shard));
+        self.has_read_database = true;
         self.extend(at, Lock { reads, slot_ranges, ..self.empty_lock() });
         Ok(())
     }

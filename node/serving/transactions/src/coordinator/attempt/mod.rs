@@ -119,6 +119,8 @@ pub(super) struct Attempt {
     /// It has released grants while it waited for a slow shard, and asks for them again afterwards.
     has_released: bool,
     caller: Option<Caller>,
+    /// A script has read a database without locks.
+    has_read_database: bool,
     /// When its job has started.
     computing_since: Option<Instant>,
     /// The remaining limit on the names and copies of undeclared keys.
@@ -167,6 +169,7 @@ impl Attempt {
             peers: shards.iter().map(|_| Peer::default()).collect(),
             has_released: false,
             caller: None,
+            has_read_database: false,
             computing_since: None,
             spare_bytes: copy_bytes_max.max(SMALL_BYTES_MAX).saturating_sub(undeclared_bytes),
             causal_time_ms: 0,
@@ -314,11 +317,13 @@ impl Attempt {
     pub(super) fn check_timeouts(&mut self, limits: &Limits, now: Instant) {
         let is_lost = |it: &Peer| it.lost_at.is_some_and(|at| now - at >= limits.request_timeout);
         let holds_locks = self.peers.iter().any(|it| it.time_ms.is_some());
+        let is_overdue = |it: &Request| it.is_overdue(limits, now);
         let timeout = match self.phase {
             Phase::Computing if self.caller.is_none() => Duration::MAX,
             Phase::Locking | Phase::Computing | Phase::Preparing if self.retry.is_large => {
                 Duration::MAX
             }
+            _ if self.is_undecided() && self.requests.iter().all(is_overdue) => limits.step_timeout,
             Phase::Draining(_) => limits.request_timeout,
             Phase::Locking if !holds_locks => limits.request_timeout,
             // Other requests wait for the shards that have answered.
@@ -498,6 +503,13 @@ impl Attempt {
         }
         if self.peers.iter().map(|it| it.part.len()).sum::<usize>() > BYTES_MAX {
             return self.abort(Failure::TooLarge);
+        }
+        // The next script with one of these keys may also read the database. It must find the parts,
+        // so an empty one keeps each lock until the decision.
+        if self.has_read_database && self.plan.home.is_some() {
+            for (peer, shard) in self.peers.iter().zip(&mut self.plan.shards) {
+                shard.is_writer |= peer.lock.as_ref().is_some_and(|it| !it.keys.is_empty());
+            }
         }
         self.enter(Phase::Preparing);
         for at in 0..self.peers.len() {
