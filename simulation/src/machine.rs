@@ -121,7 +121,9 @@ impl Machine {
         let env = self.open_env(rng)?;
         let has_multiplexer = self.settings.borrow().has_multiplexer;
         let multiplexer = has_multiplexer.then(|| Multiplexer::start(&task_spawner()));
-        let mut process = ProcessState::new(multiplexer.transpose()?);
+        let simulated =
+            SimulatedProcess { memory: self.memory.clone(), thread: self.thread.clone() };
+        let mut process = ProcessState::new(Rc::new(simulated), multiplexer.transpose()?);
         loop {
             let host = if self.announces_name { &self.name } else { &self.ip };
             let config = self.settings.borrow().to_config(host);
@@ -131,10 +133,6 @@ impl Machine {
             let node = Node::start_in_process(config, &env, &mut process).await?;
             self.has_lost_files.set(false);
             *self.memory.server.borrow_mut() = Rc::downgrade(node.server());
-            node.server().gateway.instruments.set_process(Rc::new(SimulatedProcess {
-                memory: self.memory.clone(),
-                thread: self.thread.clone(),
-            }));
             let running = Rc::downgrade(node.server());
             let snapshots = spawn_local(take_snapshots(running, Rc::clone(&self.snapshot_trigger)));
             let raft_state = node.server().shard.try_group().map(|group| group.watch());

@@ -192,9 +192,10 @@ fn run_node<P: Future<Output = ()> + 'static, S: Future<Output = ()> + 'static>(
         .context("start the runtime")?;
     let env = open_env(config, process.memory_share().capacity_bytes)?;
     permissions::restrict_existing(config);
-    let mut state = ProcessState::new(multiplexer);
-    state.unauthenticated_max = process.descriptors.get().unauthenticated_on_bus();
+    let unauthenticated_max = process.descriptors.get().unauthenticated_on_bus();
     let process: Rc<dyn Process> = Rc::new(process);
+    let mut state = ProcessState::new(Rc::clone(&process), multiplexer);
+    state.unauthenticated_max = unauthenticated_max;
     let mut config = config.clone();
     runtime.block_on(async {
         let mut has_run = false;
@@ -214,7 +215,6 @@ fn run_node<P: Future<Output = ()> + 'static, S: Future<Output = ()> + 'static>(
             };
             has_run = true;
             let server = Rc::clone(node.server());
-            server.gateway.instruments.set_process(Rc::clone(&process));
             server.init_tracing();
             log_ready(&node, &config);
             let port = server.gateway.ports.get().main();

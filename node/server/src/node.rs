@@ -27,6 +27,7 @@ use quoris_consensus::{GroupError, GroupHandle, GroupOptions, LogKind, RngScope,
 use quoris_engine::Seeds;
 use quoris_env::event_log::Event;
 use quoris_env::{Clock, Env, Exit, StopHandle, ThreadSpawner, Transport};
+use quoris_gateway::process::{NoProcess, Process};
 use quoris_gateway::users::{AclTable, load_configured};
 use quoris_gateway::{Listener, Listeners, Ports, Tls, UnixSocket};
 use quoris_shard::{
@@ -57,7 +58,7 @@ impl Node {
     /// Returns a [`StartError`] if the configuration is invalid, a port cannot be bound, or the
     /// stored data cannot be loaded.
     pub async fn start<T: Transport>(config: Config, env: &Env<T>) -> Result<Node, StartError> {
-        Self::start_in_process(config, env, &mut ProcessState::new(None)).await
+        Self::start_in_process(config, env, &mut ProcessState::new(Rc::new(NoProcess), None)).await
     }
 
     /// Like [`Node::start`], for a node that may restart or share its process with others.
@@ -106,6 +107,7 @@ impl Node {
             tls,
             users,
             is_restart,
+            process: Rc::clone(&process.host),
             stop,
         };
         let server = Server::new(server_parts, env)?;
@@ -235,6 +237,7 @@ impl Node {
 
 /// The state of a node that is kept across its restarts within one process.
 pub struct ProcessState {
+    host: Rc<dyn Process>,
     multiplexer: Option<Multiplexer>,
     names: NameCache,
     /// The limit on unauthenticated connections to the cluster bus.
@@ -245,10 +248,11 @@ pub struct ProcessState {
 
 impl ProcessState {
     /// With a `multiplexer`, the node shares bus connections with the other nodes that use it.
-    pub fn new(multiplexer: Option<Multiplexer>) -> Self {
+    pub fn new(host: Rc<dyn Process>, multiplexer: Option<Multiplexer>) -> Self {
         let unauthenticated_max = quoris_bus::UNAUTHENTICATED_MAX;
         let names = multiplexer.as_ref().map(Multiplexer::names).unwrap_or_default();
         Self {
+            host,
             multiplexer,
             names,
             unauthenticated_max,

@@ -135,7 +135,8 @@ fn scripts_that_share_a_key_list_each_others_writes() {
     std::thread::scope(|scope| {
         for node in 0..6 {
             let mut client = connect(&cluster, node % 3);
-            let call = move |n| assert_eq!(client.call(&format!("{} {node}:{n}", eval(script))), "1");
+            let call =
+                move |n| assert_eq!(client.call(&format!("{} {node}:{n}", eval(script))), "1");
             scope.spawn(move || (0..50).for_each(call));
         }
     });

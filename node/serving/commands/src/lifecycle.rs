@@ -9,6 +9,7 @@ use quoris_config::Config;
 use quoris_consensus::Stage;
 use quoris_env::{Env, Exit, StopHandle, Transport};
 use quoris_gateway::observe::traces::EntryStage;
+use quoris_gateway::process::Process;
 use quoris_gateway::registry::RenameError;
 use quoris_gateway::users::AclTable;
 use quoris_gateway::{
@@ -66,6 +67,7 @@ pub struct ServerParts {
     pub users: AclTable,
     /// Whether the node has already run in this process.
     pub is_restart: bool,
+    pub process: Rc<dyn Process>,
     /// Stops the node.
     pub stop: StopHandle,
 }
@@ -85,6 +87,7 @@ impl Server {
             tls,
             users,
             is_restart,
+            process,
             stop,
         } = parts;
         let (registry, handlers) = table::build();
@@ -112,6 +115,7 @@ impl Server {
                 ports,
                 tls,
                 clock: Rc::clone(&env.clock),
+                process,
                 read_seed: env.entropy.next_u64(),
                 limits: env.limits,
             };

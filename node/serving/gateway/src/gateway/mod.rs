@@ -48,6 +48,7 @@ use crate::routing::cross_slot::CrossSlotStats;
 use crate::routing::min_replicas::MinReplicas;
 use crate::routing::{KeySlots, Routes, Routing};
 use crate::session::{READ_BUFFER_BYTES, Session};
+use crate::telemetry::process::Process;
 use crate::telemetry::stats::Stats;
 use crate::users::AclTable;
 
@@ -143,6 +144,7 @@ pub struct GatewayParts {
     /// TLS configuration for client connections.
     pub tls: Rc<Tls>,
     pub clock: Rc<dyn Clock>,
+    pub process: Rc<dyn Process>,
     /// The first random seed for reads.
     pub read_seed: u64,
     pub limits: quoris_env::SizeLimits,
@@ -194,8 +196,17 @@ impl Gateway {
         ) -> Rc<dyn ShardService<Session>>,
         new_replicas: impl FnOnce(ReplicaParts) -> Rc<dyn RedisReplicas>,
     ) -> Rc<Self> {
-        let GatewayParts { config, cluster, node_commands, ports, tls, clock, read_seed, limits } =
-            arguments;
+        let GatewayParts {
+            config,
+            cluster,
+            node_commands,
+            ports,
+            tls,
+            clock,
+            process,
+            read_seed,
+            limits,
+        } = arguments;
         let GatewayConfig { config, registry, users } = config;
         let stats = Rc::new(Stats::new(registry.entries().len()));
         stats.tracks_latency.set(config.latency_tracking());
@@ -216,6 +227,7 @@ impl Gateway {
                 clients.clone(),
                 clock.clone(),
                 ports.clone(),
+                process,
             ));
             let notifications = Notifications::new(hub.clone(), &config.borrow());
             let redis_replicas = new_replicas(ReplicaParts {

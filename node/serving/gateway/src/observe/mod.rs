@@ -37,7 +37,7 @@ use traces::Traces;
 use crate::clients::Clients;
 use crate::net::socket::Ports;
 use crate::session::Session;
-use crate::telemetry::process::{NoProcess, Process};
+use crate::telemetry::process::Process;
 use crate::telemetry::stats::Stats;
 
 /// If the slow log threshold is below this, cheap commands are timed individually too.
@@ -72,7 +72,7 @@ pub struct Instruments {
     pub memory_peak_ms: Cell<u64>,
     /// Memory allocated before the first client connected, in bytes.
     pub memory_baseline: Cell<u64>,
-    process: RefCell<Rc<dyn Process>>,
+    process: Rc<dyn Process>,
     monitors: RefCell<Vec<monitor::Monitor>>,
     is_monitored: Cell<bool>,
     /// The lower of the slow log and latency monitor thresholds.
@@ -92,7 +92,9 @@ impl Instruments {
         clients: Rc<Clients>,
         clock: Rc<dyn Clock>,
         ports: Rc<Cell<Ports>>,
+        process: Rc<dyn Process>,
     ) -> Self {
+        let allocated = process.allocated_bytes();
         let instruments = Instruments {
             clients,
             clock,
@@ -106,10 +108,10 @@ impl Instruments {
             rates: RefCell::default(),
             traces: Traces::default(),
             cron_paused: Cell::new(false),
-            memory_peak: Cell::new(0),
+            memory_peak: Cell::new(allocated),
             memory_peak_ms: Cell::new(0),
-            memory_baseline: Cell::new(0),
-            process: RefCell::new(Rc::new(NoProcess)),
+            memory_baseline: Cell::new(allocated),
+            process,
             monitors: RefCell::default(),
             is_monitored: Cell::new(false),
             slow_threshold: Cell::new(Duration::MAX),
@@ -206,15 +208,7 @@ impl Instruments {
     }
 
     pub fn process(&self) -> Rc<dyn Process> {
-        Rc::clone(&self.process.borrow())
-    }
-
-    /// Sets the hosting process and records the baseline memory usage.
-    pub fn set_process(&self, process: Rc<dyn Process>) {
-        let allocated = process.allocated_bytes();
-        self.memory_baseline.set(allocated);
-        self.memory_peak.set(allocated);
-        *self.process.borrow_mut() = process;
+        Rc::clone(&self.process)
     }
 
     /// Whether any client is in `MONITOR` mode.
@@ -357,7 +351,7 @@ impl Instruments {
 
     /// Returns the current memory usage and updates the peak. `now_ms` is Unix time.
     pub fn measure_memory(&self, now_ms: u64) -> crate::telemetry::process::MemoryUse {
-        let memory = self.process.borrow().memory();
+        let memory = self.process.memory();
         if memory.allocated > self.memory_peak.get() || self.memory_peak_ms.get() == 0 {
             self.memory_peak.set(self.memory_peak.get().max(memory.allocated));
             self.memory_peak_ms.set(now_ms);

@@ -333,6 +333,7 @@ impl StateMachine for ShardMachine {
         shard.sync_settings();
         shard.libraries.notify();
         shard.migrations.on_slots_changed();
+        shard.accountant.invalidate();
         self.set_applied(position);
         shard.clients.get().on_state_replaced();
         Ok(())
