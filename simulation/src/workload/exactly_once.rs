@@ -36,6 +36,9 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// A node that has closed its blocked clients is gone after this time.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a subscriber waits for messages that others have overtaken. The feed of one shard resumes
+/// only when the keepalive has closed its broken connection.
+const LATE_MESSAGE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The leader expires a session that has had no stream for this multiple of `standalone-timeout`.
 const SESSION_TIMEOUT_FACTOR: u64 = 6;
 
@@ -272,9 +275,18 @@ async fn subscribe(context: &Context, node: usize, sent: &SentMessages) {
         let last_optional = |key: &str| sent_earlier.get(key).copied().unwrap_or(0);
         // For each key, the first and the highest number, and those between that have yet to arrive.
         let mut numbers = BTreeMap::<String, (u64, u64, BTreeSet<u64>)>::new();
+        let has_gap = |(key, (.., missing)): (&String, &(u64, u64, BTreeSet<u64>))| {
+            missing.last() > Some(&last_optional(key))
+        };
+        let mut has_waited = false;
         let is_open = loop {
-            let push = match timeout(REPLY_TIMEOUT, connection.receive()).await {
+            let limit = if has_waited { LATE_MESSAGE_TIMEOUT } else { REPLY_TIMEOUT };
+            let push = match timeout(limit, connection.receive()).await {
                 Ok(Ok(push)) => push,
+                Err(_) if !has_waited && context.stop.get() && numbers.iter().any(has_gap) => {
+                    has_waited = true;
+                    continue;
+                }
                 // A crashed host sends no reset.
                 result => break result.is_err() && start_count() == started_as,
             };
@@ -293,7 +305,7 @@ async fn subscribe(context: &Context, node: usize, sent: &SentMessages) {
             *last = number.max(*last);
         };
         // The writers stop after a period without faults.
-        numbers.retain(|key, (.., missing)| missing.last() > Some(&last_optional(key)));
+        numbers.retain(|key, it| has_gap((key, it)));
         assert!(
             !(is_open && context.stop.get()) || numbers.is_empty(),
             "node{node}: a subscriber has missed messages: {numbers:?}"
