@@ -5,7 +5,7 @@
 //! connection cannot acknowledge data either, so the opposite direction stops too when the partition
 //! ends. Otherwise its traffic would hide the failure from every keepalive.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use quoris_env::Transport;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::mpsc;
 use turmoil::net::{TcpListener, TcpStream};
 
 use crate::node_thread::NodeThread;
@@ -78,7 +79,7 @@ impl SimulatedTcp {
 
 impl Transport for SimulatedTcp {
     type Stream = SimulatedStream;
-    type Listener = (TcpListener, SimulatedTcp);
+    type Listener = SimulatedListener;
 
     fn connect(&self, address: &str) -> impl Future<Output = io::Result<Self::Stream>> + Send {
         let address = address.to_owned();
@@ -99,12 +100,12 @@ impl Transport for SimulatedTcp {
     }
 
     async fn bind(&self, address: SocketAddr) -> io::Result<Self::Listener> {
-        Ok((TcpListener::bind(address).await?, self.clone()))
+        Ok(SimulatedListener::new(TcpListener::bind(address).await?, self.clone()))
     }
 
     async fn accept(listener: &mut Self::Listener) -> io::Result<(Self::Stream, SocketAddr)> {
-        let (stream, peer) = listener.0.accept().await?;
-        Ok((listener.1.wrap(stream)?, peer))
+        let (stream, peer) = listener.backlog.recv().await.expect("the socket is open")?;
+        Ok((listener.transport.wrap(stream)?, peer))
     }
 
     fn for_other_thread(&self) -> Self {
@@ -114,6 +115,39 @@ impl Transport for SimulatedTcp {
     fn move_to_current_runtime(stream: &mut Self::Stream) -> io::Result<()> {
         stream.transport = stream.transport.for_other_thread();
         Ok(())
+    }
+}
+
+/// Completes handshakes while the node thread is stalled, as a kernel does. turmoil completes one
+/// only in `accept`.
+pub struct SimulatedListener {
+    backlog: mpsc::UnboundedReceiver<io::Result<(TcpStream, SocketAddr)>>,
+    /// Owns the socket. An aborted task would release the port too late for a restart.
+    accept_loop: Arc<Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>>,
+    transport: SimulatedTcp,
+}
+
+impl SimulatedListener {
+    fn new(socket: TcpListener, transport: SimulatedTcp) -> Self {
+        let (sender, backlog) = mpsc::unbounded_channel();
+        let accept_loop = async move { while sender.send(socket.accept().await).is_ok() {} };
+        let listener = Self {
+            backlog,
+            accept_loop: Arc::new(Mutex::new(Some(Box::pin(accept_loop)))),
+            transport,
+        };
+        let shared = Arc::clone(&listener.accept_loop);
+        tokio::spawn(poll_fn(move |cx| {
+            let mut accept_loop = shared.lock().expect("the mutex is not poisoned");
+            accept_loop.as_mut().map_or(Poll::Ready(()), |it| it.as_mut().poll(cx))
+        }));
+        listener
+    }
+}
+
+impl Drop for SimulatedListener {
+    fn drop(&mut self) {
+        self.accept_loop.lock().expect("the mutex is not poisoned").take();
     }
 }
 

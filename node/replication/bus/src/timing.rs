@@ -41,8 +41,8 @@ pub struct Timing {
 }
 
 impl Default for Timing {
-    /// A heartbeat about every 100 ms and election timeouts of 200 to 400 ms. A leader whose port refuses
-    /// connections is replaced in about 0.4 s, and an unresponsive one in up to 0.8 s.
+    /// A heartbeat about every 100 ms and election timeouts of 200 to 400 ms. A leader whose process
+    /// or host is gone is replaced in about 0.4 s, and a stalled process in up to 0.8 s.
     fn default() -> Self {
         Self::for_timeout(Duration::from_millis(400))
     }

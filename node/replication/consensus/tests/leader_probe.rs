@@ -20,7 +20,21 @@ use crate::common::{
 
 /// An in-memory network with one port per node. A closed port refuses connections.
 #[derive(Clone, Default)]
-struct MemoryNetwork(Arc<Mutex<BTreeMap<SocketAddr, UnboundedSender<DuplexStream>>>>);
+struct MemoryNetwork {
+    listeners: Arc<Mutex<BTreeMap<SocketAddr, UnboundedSender<DuplexStream>>>>,
+    /// An address at which new connections get no answer before this time.
+    outage: Arc<Mutex<Option<(SocketAddr, Instant)>>>,
+}
+
+/// What becomes of the port of a failed leader.
+#[derive(Clone, Copy, Debug)]
+enum Port {
+    Closed,
+    /// It accepts connections, like that of a stalled process.
+    Open,
+    /// It drops connections for this long, and is then open.
+    Silent(Duration),
+}
 
 impl Transport for MemoryNetwork {
     type Stream = DuplexStream;
@@ -28,15 +42,18 @@ impl Transport for MemoryNetwork {
 
     async fn connect(&self, address: &str) -> io::Result<DuplexStream> {
         let address: SocketAddr = address.parse().expect("the address is an IP address and a port");
+        if self.outage.lock().unwrap().is_some_and(|it| it.0 == address && Instant::now() < it.1) {
+            return std::future::pending().await;
+        }
         let (client, server) = tokio::io::duplex(1 << 20);
-        let listener = self.0.lock().unwrap().get(&address).cloned();
+        let listener = self.listeners.lock().unwrap().get(&address).cloned();
         let is_accepted = listener.is_some_and(|listener| listener.send(server).is_ok());
         is_accepted.then_some(client).ok_or(io::ErrorKind::ConnectionRefused.into())
     }
 
     async fn bind(&self, address: SocketAddr) -> io::Result<Self::Listener> {
         let (sender, listener) = unbounded_channel();
-        self.0.lock().unwrap().insert(address, sender);
+        self.listeners.lock().unwrap().insert(address, sender);
         Ok(listener)
     }
 
@@ -95,9 +112,8 @@ impl Cluster {
         }
     }
 
-    /// Kills the leader of an idle group and returns the time until another is ready. With
-    /// `keep_port_open`, an unresponsive listener takes over its port immediately.
-    async fn measure_failover(&mut self, keep_port_open: bool) -> Duration {
+    /// Kills the leader of an idle group and returns the time until another is ready.
+    async fn measure_failover(&mut self, port: Port) -> Duration {
         let leader = self.leader().await;
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert_eq!(self.leader().await, leader, "no election happens while the leader is alive");
@@ -105,7 +121,11 @@ impl Cluster {
         let started_at = Instant::now();
         node.power_fail(&self.configs[&leader]).await;
         let listener_on_port = self.network.bind(self.address(leader)).await.unwrap();
-        let listener_on_port = keep_port_open.then_some(listener_on_port);
+        let listener_on_port = (!matches!(port, Port::Closed)).then_some(listener_on_port);
+        if let Port::Silent(duration) = port {
+            *self.network.outage.lock().unwrap() =
+                Some((self.address(leader), started_at + duration));
+        }
         self.leader().await;
         let outage = started_at.elapsed();
         drop(listener_on_port);
@@ -115,21 +135,22 @@ impl Cluster {
 }
 
 #[test]
-fn closed_port_shortens_failover_to_the_lease() {
+fn a_closed_port_or_a_lost_host_shortens_failover_to_the_lease() {
     run_in_simulated_time(async {
         let mut cluster = Cluster::start().await;
         let Timing { heartbeat, election_min, election_max } = Timing::default();
         // The lease began with the last heartbeat.
         let lease = election_max.saturating_sub(heartbeat * 3 / 2);
         for _ in 0..3 {
-            let outage = cluster.measure_failover(false).await;
-            assert!(outage >= lease, "a leader was elected before the lease expired: {outage:?}");
-            assert!(outage < election_max + heartbeat / 2, "{outage:?}");
-            let outage = cluster.measure_failover(true).await;
-            assert!(
-                outage >= lease + election_min,
-                "an open port must not shorten the election timeout: {outage:?}"
-            );
+            for port in [Port::Closed, Port::Silent(election_max * 2)] {
+                let outage = cluster.measure_failover(port).await;
+                assert!(outage >= lease, "{port:?}: elected before the lease expired: {outage:?}");
+                assert!(outage < election_max + heartbeat / 2, "{port:?}: {outage:?}");
+            }
+            for port in [Port::Open, Port::Silent(election_min)] {
+                let outage = cluster.measure_failover(port).await;
+                assert!(outage >= lease + election_min, "{port:?}: elected early: {outage:?}");
+            }
         }
     });
 }

@@ -433,6 +433,8 @@ impl Worker {
                 self.shared.in_flight.fetch_add(1, Ordering::Relaxed);
                 queue.waiting.push(job);
                 if queue.waiting.len() == 1 {
+                    // The thread would wake only to block on the lock.
+                    drop(queue);
                     self.shared.wake.notify_one();
                 }
             }

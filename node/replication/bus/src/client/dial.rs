@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::body::Body;
 
+use super::names::name_and_port;
 use super::peers::{CONNECTION_WINDOW, STREAM_WINDOW, TrafficClass};
 use crate::liveness::KeepaliveTimer;
 use crate::multiplexer::{Preface, SHARED_WINDOW};
@@ -52,6 +53,9 @@ pub(crate) trait Dial: Send + Sync {
 
     /// Opens a TCP connection and closes it again.
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>>;
+
+    /// Looks up the addresses of `"host:port"`.
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>>;
 
     /// Returns a dialer whose handshakes do not wait for those of this one, which may be stalled.
     fn for_other_thread(&self) -> Arc<dyn Dial>;
@@ -170,6 +174,16 @@ impl<T: Transport> Dial for Dialer<T> {
 
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move { self.connect_tcp(address).await.map(drop) })
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+        Box::pin(async move {
+            let Some((host, port)) = name_and_port(address) else {
+                return Ok(address.parse().into_iter().collect());
+            };
+            let ips = self.transport.resolve(host).await?;
+            Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+        })
     }
 
     fn for_other_thread(&self) -> Arc<dyn Dial> {

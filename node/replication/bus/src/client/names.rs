@@ -125,7 +125,7 @@ impl<T: Transport> Transport for CachingTransport<T> {
 }
 
 /// Splits `host:port`, unless the host is an IP address.
-fn name_and_port(address: &str) -> Option<(&str, u16)> {
+pub(super) fn name_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) =
         address.rsplit_once(':').filter(|_| address.parse::<SocketAddr>().is_err())?;
     Some((host, port.parse().ok()?))

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -273,6 +274,20 @@ impl Peers {
         let Ok(address) = self.address(target) else { return false };
         let result = self.0.dialer.probe(&address).await;
         result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
+    /// The addresses of the bus port of `target`. Empty if they are unknown.
+    pub async fn resolve(&self, target: RaftId) -> Vec<SocketAddr> {
+        let Ok(address) = self.address(target) else { return Vec::new() };
+        self.0.dialer.resolve(&address).await.unwrap_or_default()
+    }
+
+    /// Opens a TCP connection and closes it again.
+    ///
+    /// # Errors
+    /// The error of the connection, or [`io::ErrorKind::TimedOut`] after [`Timing::connect_timeout`].
+    pub async fn probe(&self, address: SocketAddr) -> io::Result<()> {
+        self.0.dialer.probe(&address.to_string()).await
     }
 
     /// # Errors

@@ -1,28 +1,34 @@
-//! Fast failure detection for a leader whose process has exited.
+//! Fast failure detection for a leader whose process has exited or whose host is lost.
 //!
 //! A follower that receives no heartbeats cannot tell a failed leader from a slow one, or from its
-//! own slowness, so it normally waits well beyond the leader's lease before it campaigns. If the
-//! leader's address refuses connections, however, the machine is up and the process is not. A
-//! follower that has missed a heartbeat therefore probes that address. If the connection is
-//! refused, it campaigns as soon as the lease has expired.
+//! own slowness, so it normally waits well beyond the leader's lease before it campaigns. The
+//! leader's kernel can tell: it accepts connections for a stalled process, refuses them for one that
+//! has exited, and is silent if the host is lost. A follower that has missed a heartbeat therefore
+//! probes the leader's address. Unless the connections are accepted, it campaigns as soon as the
+//! lease has expired.
 //!
-//! This never shortens the lease. The refusal may come from a firewall in front of a leader that
-//! still serves reads, so every follower keeps its promise to the end, and the election starts with
-//! a [pre-vote] as usual. A leader that reaches a quorum is not deposed, even if its own address is
-//! unreachable.
+//! This never shortens the lease. The cause may be a firewall in front of a leader that still serves
+//! reads, so every follower keeps its promise to the end, and the election starts with a [pre-vote]
+//! as usual. A leader that reaches a quorum is not deposed, even if its own address is unreachable.
 //!
 //! All followers detect the failure at the same time. They campaign in alternating time slots to
 //! avoid split votes. A follower whose log turns out to be shorter loses its slot to the next one.
 //!
 //! [pre-vote]: openraft::Config::enable_pre_vote
 
+use std::future::pending;
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::future::select_ok;
+use futures::stream::FuturesUnordered;
 use quoris_bus::{Peers, Timing};
 use quoris_env::next_tick;
 use quoris_types::{GroupId, RaftId, Term};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::leadership::election_gate::ElectionGate;
 use crate::leadership::leader_contact::LeaderContact;
@@ -35,6 +41,13 @@ const CAMPAIGN_SLOT: Duration = Duration::from_millis(40);
 /// Interval between campaigns within a slot. The other followers' promises may expire slightly
 /// later.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The number of probes per node timeout.
+const PROBES_PER_TIMEOUT: u32 = 8;
+
+/// A host is considered lost if it has accepted no probe for this many intervals. An answer to any
+/// earlier probe counts, so a long round trip needs no longer limit.
+const UNANSWERED_PROBES_MAX: u32 = 3;
 
 pub(super) struct LeaderProbe {
     pub(super) group: GroupId,
@@ -65,14 +78,21 @@ impl LeaderProbe {
             if logged_term.replace(current.term) != Some(current.term) {
                 self.log_leader(leader, current.term, "leader changed");
             }
-            if last_contact.elapsed() < probe_after {
+            let silence = last_contact.elapsed();
+            if silence < self.timing.heartbeat * 3 / 2 {
                 next_tick(self.timing.heartbeat).await;
-            } else if Instant::now() < self.probe_deadline(last_contact)
-                && self.refuses_connections(leader).await
-            {
-                self.log_leader(leader, current.term, "the leader's address refuses connections");
-                self.campaign_in_slots(&current, last_contact, &mut state).await;
-                if self.leader_contact.last() == Some(last_contact) && *state.borrow() == current {
+            } else if silence < probe_after {
+                sleep_until(last_contact + probe_after).await;
+            } else if Instant::now() < self.probe_deadline(last_contact) {
+                let is_down = AtomicBool::new(false);
+                tokio::select! {
+                    biased;
+                    () = self.probe(leader, current.term, last_contact, &is_down) => {}
+                    () = self.campaign_in_slots(&current, last_contact, &is_down, &mut state) => {}
+                }
+                let is_unchanged =
+                    self.leader_contact.last() == Some(last_contact) && *state.borrow() == current;
+                if is_unchanged && is_down.into_inner() {
                     let group = &self.group;
                     tracing::warn!(%group, "failed to elect a leader: no quorum of voters responds");
                 }
@@ -99,17 +119,51 @@ impl LeaderProbe {
         last_contact + self.timing.election_max * 2
     }
 
-    async fn refuses_connections(&self, leader: RaftId) -> bool {
-        let refused = timeout(self.timing.heartbeat, self.peers.refuses_connections(leader)).await;
-        refused.unwrap_or(false)
+    /// Keeps `is_down` up to date, until a leader makes contact.
+    async fn probe(&self, leader: RaftId, term: Term, last_contact: Instant, is_down: &AtomicBool) {
+        use ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+        // The time of a lookup says nothing about the host.
+        let addresses = self.peers.resolve(leader).await;
+        if addresses.is_empty() {
+            return pending().await;
+        }
+        let interval = self.timing.election_max / PROBES_PER_TIMEOUT;
+        let (mut probes, mut due_at, mut unanswered) = (FuturesUnordered::new(), Instant::now(), 0);
+        while self.leader_contact.last() == Some(last_contact) {
+            tokio::select! {
+                biased;
+                Some(result) = probes.next() => match result {
+                    Err(ConnectionRefused) => {
+                        self.log_leader(leader, term, "the leader's address refuses connections");
+                        is_down.store(true, Ordering::Relaxed);
+                        return pending().await;
+                    }
+                    Err(HostUnreachable | NetworkUnreachable | TimedOut) => {}
+                    // Other errors, such as a lack of file descriptors, are local.
+                    _ => unanswered = 0,
+                },
+                () = sleep_until(due_at) => {
+                    // After a stall of this node, the answers may still be unread.
+                    unanswered = if due_at.elapsed() < interval { unanswered + 1 } else { 0 };
+                    due_at = Instant::now() + interval;
+                    let connects = select_ok(addresses.iter().map(|it| Box::pin(self.peers.probe(*it))));
+                    probes.push(async { connects.await.map(drop).map_err(|error| error.kind()) });
+                }
+            }
+            let is_silent = unanswered > UNANSWERED_PROBES_MAX;
+            if !is_down.swap(is_silent, Ordering::Relaxed) && is_silent {
+                self.log_leader(leader, term, "the leader's host does not respond");
+            }
+        }
     }
 
-    /// Campaigns in this node's time slots until the Raft state changes, a leader makes contact or
-    /// the deadline passes.
+    /// Campaigns in this node's time slots while `is_down` is set, until the Raft state changes, a
+    /// leader makes contact or the deadline passes.
     async fn campaign_in_slots(
         &self,
         initial: &RaftState,
         last_contact: Instant,
+        is_down: &AtomicBool,
         state: &mut watch::Receiver<RaftState>,
     ) {
         let candidates = initial.voters.iter().filter(|voter| Some(**voter) != initial.leader);
@@ -129,7 +183,7 @@ impl LeaderProbe {
             let mut eligible =
                 in_turn.filter(|voter| !self.leader_contact.is_outdated_candidate(***voter));
             let is_own_slot = eligible.next().is_some_and(|voter| **voter == self.me);
-            if is_own_slot && self.election_gate.may_campaign() {
+            if is_own_slot && is_down.load(Ordering::Relaxed) && self.election_gate.may_campaign() {
                 // A stopped group reports the error in its `RaftState`.
                 let _ = self.raft.trigger().elect(true).await;
             }

@@ -190,6 +190,11 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
         self.0.vote_store.save(vote).await
     }
 
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.0.bounds.set_committed(committed);
+        Ok(())
+    }
+
     async fn append<I>(&mut self, appended: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,

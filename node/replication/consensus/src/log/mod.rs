@@ -30,6 +30,7 @@ pub(crate) use self::segments::SegmentStore;
 pub(crate) use self::vote::{VoteStore, newer_vote};
 use crate::disk::health::DiskHealth;
 use crate::timeline::EntryTimeline;
+use crate::types::LogId;
 
 /// Bytes read at a time for a follower or for the state machine. At least one entry is read, however
 /// large.
@@ -120,6 +121,7 @@ impl AsyncMeta {
 pub(crate) struct LogBounds {
     start: Arc<AtomicU64>,
     end: Arc<AtomicU64>,
+    committed_end: Arc<AtomicU64>,
 }
 
 impl LogBounds {
@@ -147,6 +149,15 @@ impl LogBounds {
 
     pub(crate) fn set_last(&self, last: Option<LogIndex>) {
         self.end.store(LogIndex::after(last).0, Ordering::Relaxed);
+    }
+
+    /// The commit index plus one. The metadata store does not report it.
+    pub(crate) fn committed_end(&self) -> LogIndex {
+        LogIndex(self.committed_end.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_committed(&self, committed: Option<LogId>) {
+        self.committed_end.store(committed.map_or(0, |id| id.index + 1), Ordering::Relaxed);
     }
 }
 

@@ -3,8 +3,8 @@
 //! The commit index is piggybacked on the next entries. Without new entries, openraft creates an
 //! empty request for it, which costs the leader and the follower as much as a batch does and would
 //! make up half of all messages under load. openraft is therefore polled only when the log has
-//! unsent entries. For a commit index alone, it is polled after [`COMMIT_DELAY`], and only once all
-//! in-flight requests have been answered.
+//! unsent entries. For a commit index alone, it is polled [`COMMIT_DELAY`] after the commit, and only
+//! once all in-flight requests have been answered.
 //!
 //! The latter condition also protects the lease. openraft treats the reply to an earlier request
 //! with the same last index as an acknowledgment of the later, empty one. It would then count the
@@ -39,10 +39,15 @@ pub(super) struct Pacer {
     next_index: LogIndex,
     /// Whether openraft has returned `Pending` since the last request.
     is_drained: bool,
-    /// Whether new entries are sent without waiting for `commit_timer`.
+    /// Whether new entries are sent without waiting for `round_due_at`.
     is_urgent: bool,
-    /// Expires when openraft may be polled without urgent entries.
-    commit_timer: Option<Pin<Box<Sleep>>>,
+    /// The last sent commit index plus one.
+    committed_end: LogIndex,
+    /// When the delay after the last request ends.
+    round_due_at: Option<Instant>,
+    /// When the delay of a commit index that has advanced since that request ends.
+    commit_due_at: Option<Instant>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Pacer {
@@ -58,9 +63,21 @@ impl Pacer {
         if !self.is_drained || has_entries && self.is_urgent {
             return true;
         }
-        // The reply wakes the task too.
-        (has_entries || !is_busy)
-            && self.commit_timer.as_mut().is_none_or(|timer| timer.as_mut().poll(cx).is_ready())
+        if is_busy && !has_entries {
+            // The reply wakes the task too.
+            return false;
+        }
+        let due_at = if !has_entries && self.log_bounds.committed_end() > self.committed_end {
+            Some(*self.commit_due_at.get_or_insert_with(|| Instant::now() + COMMIT_DELAY))
+        } else {
+            self.round_due_at
+        };
+        let Some(due_at) = due_at else { return true };
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due_at)));
+        if timer.deadline() != due_at {
+            timer.as_mut().reset(due_at);
+        }
+        timer.as_mut().poll(cx).is_ready()
     }
 
     pub(super) fn set_urgent(&mut self, is_urgent: bool) {
@@ -76,11 +93,8 @@ impl Pacer {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         self.next_index = last.map_or(LogIndex::FIRST, |id| LogIndex(id.index + 1));
         self.is_drained = false;
-        let deadline = Instant::now() + COMMIT_DELAY;
-        match &mut self.commit_timer {
-            Some(timer) => timer.as_mut().reset(deadline),
-            None => self.commit_timer = Some(Box::pin(sleep_until(deadline))),
-        }
+        self.committed_end = LogIndex::after(request.leader_commit.map(|id| LogIndex(id.index)));
+        (self.round_due_at, self.commit_due_at) = (Some(Instant::now() + COMMIT_DELAY), None);
     }
 }
 
@@ -117,6 +131,20 @@ mod tests {
         assert!(!pacer.should_poll(&mut cx, false));
         tokio::time::sleep(COMMIT_DELAY * 2).await;
         assert!(!pacer.should_poll(&mut cx, true));
+        assert!(pacer.should_poll(&mut cx, false));
+    }
+
+    #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
+    async fn the_delay_of_a_slow_commit_starts_with_the_commit() {
+        let mut cx = Context::from_waker(Waker::noop());
+        let log_bounds = LogBounds::default();
+        let mut pacer = Pacer::new(log_bounds.clone());
+        pacer.on_sent(&request(0..3));
+        pacer.on_pending();
+        tokio::time::sleep(COMMIT_DELAY * 5).await;
+        log_bounds.set_committed(Some(LogId::new_term_index(1, 2)));
+        assert!(!pacer.should_poll(&mut cx, false));
+        tokio::time::sleep(COMMIT_DELAY * 2).await;
         assert!(pacer.should_poll(&mut cx, false));
     }
 
