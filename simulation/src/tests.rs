@@ -3,6 +3,7 @@
 mod blocked_clients;
 mod lost_nodes;
 mod message_order;
+mod placement;
 mod round_trips;
 mod slow_commands;
 mod small_disks;

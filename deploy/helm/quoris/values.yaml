@@ -137,6 +137,8 @@ service:
   standalone:
     type: ClusterIP
     annotations: {}
+    # Prefers the pods in the client's zone. Set it to "" to use all pods. Needs Kubernetes 1.31.
+    trafficDistribution: PreferClose
   # How long a terminating pod keeps accepting connections. Raise it for an external load balancer.
   drainSeconds: 3
 

@@ -50,9 +50,8 @@ fn replica_directives_apply_when_nodes_fail() {
 
 #[test]
 fn directives_that_cannot_be_honored_are_rejected() {
-    let node = Node::start(&["--replica-priority", "10", "--tls-replication", "yes"]);
+    let node = Node::start(&["--tls-replication", "yes"]);
     for (command, reason) in [
-        ("CONFIG SET replica-priority 0", "any replica can be elected"),
         ("CONFIG SET cluster-replica-no-failover yes", "any replica can be elected"),
         ("REPLICAOF 127.0.0.1 1", "does not support TLS"),
     ] {

@@ -94,6 +94,23 @@ fn master_changes_only_when_it_fails_or_is_drained() {
 }
 
 #[test]
+fn the_gateway_with_the_best_priority_becomes_the_master() {
+    let (cluster, sentinels) = start_sentinels(&[]);
+    let first = master_of(&cluster, sentinels[0]);
+    let (never, best) = ((first + 1) % 3, (first + 2) % 3);
+    for (node, priority) in [(never, 0), (best, 10)] {
+        let request = format!("CONFIG SET replica-priority {priority}");
+        assert_eq!(query_text(cluster.nodes[node].address(), &request), "OK");
+    }
+    wait::until("the master has changed", || {
+        (master_of(&cluster, sentinels[0]) != first).then_some(())
+    });
+    assert_eq!(master_of(&cluster, sentinels[0]), best);
+    let replicas = Client::connect(sentinels[0]).call("SENTINEL REPLICAS mymaster");
+    assert!(replicas.contains("slave-priority 0 "), "{replicas}");
+}
+
+#[test]
 fn replies_have_the_shape_of_redis_sentinel() {
     let (_cluster, [sentinel, ..]) = start_sentinels(&[]);
     let (master, dir) =

@@ -52,6 +52,9 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.standalone.type }}
+  {{- if and .Values.service.standalone.trafficDistribution (semverCompare ">=1.31.0-0" .Capabilities.KubeVersion.Version) }}
+  trafficDistribution: {{ .Values.service.standalone.trafficDistribution }}
+  {{- end }}
   selector: {{- include "quoris.selector" . | nindent 4 }}
   ports:
     - name: redis

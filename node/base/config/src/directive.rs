@@ -15,8 +15,6 @@ pub struct Directive {
     pub mutability: Mutability,
     /// Whether Quoris applies, ignores or rejects the directive.
     pub effect: Effect,
-    /// Why the value 0 of an ignored directive is rejected.
-    pub zero_rejection: Option<&'static str>,
     /// Whether the value is a secret that must not be logged.
     pub sensitive: bool,
     /// Whether the value is specific to one node, such as its address, zone or data directory.
@@ -105,7 +103,6 @@ pub(super) const fn special(name: &'static str, kind: Kind, summary: &'static st
         kind,
         mutability: Mutability::Runtime,
         effect: Effect::Applies,
-        zero_rejection: None,
         sensitive: false,
         is_node_local: false,
         depends_on_host: false,
@@ -151,11 +148,6 @@ impl Directive {
 
     pub(super) const fn rejected(mut self, reason: &'static str) -> Directive {
         self.effect = Effect::Rejected(reason);
-        self
-    }
-
-    pub(super) const fn rejecting_zero(mut self, reason: &'static str) -> Directive {
-        self.zero_rejection = Some(reason);
         self
     }
 

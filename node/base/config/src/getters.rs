@@ -128,6 +128,7 @@ getters! {
         number("cluster-preferred-endpoint-type") => EndpointType::from_index;
     cluster_require_full_coverage -> bool = flag("cluster-require-full-coverage");
     cluster_balance_leaders -> bool = flag("cluster-balance-leaders");
+    replica_priority -> u32 = number("replica-priority") => |n| n as u32;
 
     /// An absolute path after [`Config::load`].
     dir -> &Path = text("dir") => Path::new;

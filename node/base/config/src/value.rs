@@ -60,9 +60,6 @@ impl Directive {
         } else {
             return Err("wrong number of arguments".into());
         };
-        if let (Some(reason), Value::Number(0)) = (self.zero_rejection, &value) {
-            return Err(reason.into());
-        }
         match self.effect {
             Effect::Rejected(reason) if value != self.default_value() => Err(reason.into()),
             _ => Ok(value),

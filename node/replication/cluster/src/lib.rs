@@ -57,6 +57,7 @@ pub use self::cluster::Cluster;
 pub use self::cluster::admin::ClusterAdmin;
 pub use self::cluster::status::Replica;
 pub use self::fitness::drain::Drain;
+pub use self::fitness::placement::Placement;
 pub use self::fitness::{Fitness, GatewayConditions, ReplicaConditions, Unfit, Verdict};
 pub use self::gossip::{Gossip, SettingsStatus};
 pub use self::local::bootstrap_config::{

@@ -58,13 +58,13 @@ pub(crate) fn apply_change(
 pub(crate) fn complete_change(server: &Server, change: &Change) {
     let config = server.gateway.config.borrow().clone();
     server.shard.group().set_stall_timeout(config.engine_stall_timeout());
-    if change.changed.iter().any(|changed| changed.directive.name.starts_with("cluster-")) {
-        let cluster = &server.gateway.cluster;
-        let mut options = cluster_options(&config, server.gateway.ports.get());
-        if !change.includes("cluster-announce-bus-port") {
-            // The bus does not follow a change of `port`.
-            options.address.bus_port = cluster.view.options().address.bus_port;
-        }
+    let cluster = &server.gateway.cluster;
+    let mut options = cluster_options(&config, server.gateway.ports.get());
+    if !change.includes("cluster-announce-bus-port") {
+        // The bus does not follow a change of `port`.
+        options.address.bus_port = cluster.view.options().address.bus_port;
+    }
+    if options != *cluster.view.options() {
         cluster.configure(options);
     }
     for directive in change.changed.iter().map(|changed| changed.directive) {

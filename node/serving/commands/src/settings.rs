@@ -78,6 +78,7 @@ pub fn cluster_options(config: &Config, ports: Ports) -> ClusterOptions {
         },
         require_full_coverage: config.cluster_require_full_coverage(),
         balances_leaders: config.cluster_balance_leaders(),
+        priority: config.replica_priority(),
         seeds: config.cluster_seeds().split_ascii_whitespace().map(str::to_owned).collect(),
     }
 }

@@ -89,9 +89,18 @@ const DIRECTIVES: &[Directive] = &[
     flag(
         "cluster-balance-leaders",
         true,
-        "Balance shard leaders across hosts that run several nodes. Once the cluster is \
-         stable, a leader transfers leadership to a replica on a host with fewer leaders.",
+        "Once the cluster is stable, move each shard's leader to the host that sends most of its \
+         commands, or else to a host with fewer leaders.",
     ),
+    integer(
+        "replica-priority",
+        (0, i32::MAX as i64),
+        100,
+        "Among the healthy voters of a shard, one with the lowest value leads. A node with 0 \
+         leads only while no other can.",
+    )
+    .alias("slave-priority")
+    .node_local(),
     integer(
         "engine-stall-timeout",
         (100, 600_000),

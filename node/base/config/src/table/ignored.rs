@@ -21,7 +21,7 @@ const SNAPSHOT_SYNC: &str = "how snapshots are synced to disk is not configurabl
 const AOF: &str = "the log is never rewritten, see persistence and appendfsync";
 const RAFT: &str = "shards replicate with Raft";
 const FAILOVER: &str = "shards elect their leaders with Raft";
-const ANY_REPLICA_LEADS: &str = "any replica can be elected, see cluster-cli drain";
+const ANY_REPLICA_LEADS: &str = "any replica can be elected, see replica-priority";
 const LAZY: &str = "large values are always freed in the background";
 const DEFRAG: &str = "defragmentation runs in short steps at a fixed rate";
 const ONE_THREAD: &str = "each node is single-threaded, run more nodes to use more cores";
@@ -135,15 +135,6 @@ const DIRECTIVES: &[Directive] = &[
     .ignored(RAFT),
     flag("repl-disable-tcp-nodelay", false, "Disable `TCP_NODELAY` on replication links.")
         .ignored(RAFT),
-    integer(
-        "replica-priority",
-        I32,
-        100,
-        "Priority of a replica for promotion; 0 (never) is rejected.",
-    )
-    .alias("slave-priority")
-    .rejecting_zero(ANY_REPLICA_LEADS)
-    .ignored(FAILOVER),
     flag("replica-read-only", true, "Reject writes on replicas.")
         .alias("slave-read-only")
         .ignored("only leaders accept writes"),

@@ -16,6 +16,7 @@ use quoris_types::{GroupId, LogIndex};
 
 use crate::cluster::Cluster;
 use crate::fitness::drain::Drain;
+use crate::fitness::placement::Placement;
 use crate::fitness::{self, Fitness};
 use crate::gossip::{self, Gossip, GossipState};
 use crate::local::bootstrap_config::{self, BootstrapConfig, RotationError, RotationStep};
@@ -83,6 +84,7 @@ impl Cluster {
             timing,
         ));
         let membership = Rc::new(Membership::load(view.clone(), groups.clone(), timing, stop, env));
+        let placement = Rc::new(Placement::new(view.clone()));
         let gossip = Rc::new(Gossip {
             leaders: Rc::new(Leaders::new(
                 view.clone(),
@@ -107,7 +109,8 @@ impl Cluster {
                 env.entropy.next_u64(),
             )),
             digests: Rc::new(Digests::new(view.clone(), groups.clone(), event_log.clone())),
-            drain: Rc::new(Drain::new(groups.clone())),
+            drain: Rc::new(Drain::new(groups.clone(), placement.clone())),
+            placement,
             memory: Rc::new(MemoryReports::new(view.clone(), groups.clone(), addresses.clone())),
             migrations: Rc::new(Migrations::new(
                 view.clone(),
@@ -139,6 +142,7 @@ impl Cluster {
             copies: gossip.copies.clone(),
             digests: gossip.digests.clone(),
             drain: gossip.drain.clone(),
+            placement: gossip.placement.clone(),
             fitness: Rc::new(Fitness::new(
                 &gossip,
                 DiskHealth::new(env.disk_monitor.clone(), timing),

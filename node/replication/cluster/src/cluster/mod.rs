@@ -18,6 +18,7 @@ use quoris_storage::{Disk, Meta};
 
 use crate::fitness::Fitness;
 use crate::fitness::drain::Drain;
+use crate::fitness::placement::Placement;
 use crate::gossip::Gossip;
 use crate::local::versions::Versions;
 use crate::membership::Membership;
@@ -50,6 +51,7 @@ pub struct Cluster {
     pub(crate) copies: Rc<CopyDetector>,
     pub digests: Rc<Digests>,
     pub drain: Rc<Drain>,
+    pub placement: Rc<Placement>,
     pub fitness: Rc<Fitness>,
     pub memory: Rc<MemoryReports>,
     pub migrations: Rc<Migrations>,

@@ -13,11 +13,13 @@ use quoris_consensus::{GroupError, GroupHandle};
 use quoris_topology::NodeId;
 use quoris_types::RaftId;
 
+use crate::fitness::placement::Placement;
 use crate::topology::groups::Groups;
 
 /// Which nodes are drained.
 pub struct Drain {
     groups: Rc<Groups>,
+    placement: Rc<Placement>,
     /// Whether this node is drained.
     local: Cell<bool>,
     /// Peers that have reported being drained.
@@ -25,8 +27,8 @@ pub struct Drain {
 }
 
 impl Drain {
-    pub(crate) fn new(groups: Rc<Groups>) -> Self {
-        Self { groups, local: Cell::default(), drained_peers: RefCell::default() }
+    pub(crate) fn new(groups: Rc<Groups>, placement: Rc<Placement>) -> Self {
+        Self { groups, placement, local: Cell::default(), drained_peers: RefCell::default() }
     }
 
     /// Sets the drain flag and returns whether it changed.
@@ -48,11 +50,14 @@ impl Drain {
         }
     }
 
-    /// Whether a peer is eligible for a leadership transfer, that is, has not reported being
-    /// drained.
+    /// Whether a peer is eligible for a leadership transfer: it is not drained, and its priority is
+    /// not 0.
     pub fn may_lead(&self, node: RaftId) -> bool {
-        let drained_peers = self.drained_peers.borrow();
-        !drained_peers.iter().any(|drained| drained.raft_id() == node)
+        !self.is_peer_drained(node) && self.placement.priority(node) != 0
+    }
+
+    fn is_peer_drained(&self, node: RaftId) -> bool {
+        self.drained_peers.borrow().iter().any(|drained| drained.raft_id() == node)
     }
 
     /// Transfers leadership of both groups, where this node holds it. A drained peer is chosen only
@@ -68,8 +73,23 @@ impl Drain {
         }
     }
 
-    pub(crate) async fn transfer_leadership(&self, group: &GroupHandle) -> Result<(), GroupError> {
+    /// A peer with priority 0 is chosen only as a last resort.
+    pub(crate) async fn transfer_to_undrained(
+        &self,
+        group: &GroupHandle,
+    ) -> Result<(), GroupError> {
+        let is_last_resort =
+            |node| self.placement.priority(node) == 0 && !self.is_peer_drained(node);
         match group.transfer_to_best_voter(|node| self.may_lead(node)).await {
+            Err(error) if group.is_leader() => {
+                group.transfer_to_best_voter(is_last_resort).await.map_err(|_| error)
+            }
+            result => result,
+        }
+    }
+
+    pub(crate) async fn transfer_leadership(&self, group: &GroupHandle) -> Result<(), GroupError> {
+        match self.transfer_to_undrained(group).await {
             Err(_) if group.is_leader() => group.transfer_to_best_voter(|_| true).await,
             result => result,
         }

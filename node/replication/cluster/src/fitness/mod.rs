@@ -15,6 +15,7 @@
 //! itself keeps a node with lost state, or a suspended one, from campaigning.
 
 pub(crate) mod drain;
+pub(crate) mod placement;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use quoris_env::next_tick;
 use tokio::time::Instant;
 
 use crate::fitness::drain::Drain;
+use crate::fitness::placement::Placement;
 use crate::gossip::Gossip;
 use crate::membership::Membership;
 use crate::peers::monitor::PeerMonitor;
@@ -66,6 +68,8 @@ pub enum Unfit {
     Busy,
     #[error("is drained")]
     Drained,
+    #[error("has replica-priority 0")]
+    ZeroPriority,
     #[error("is draining its connections")]
     Draining,
     #[error("is about to stop or to reload its data")]
@@ -105,6 +109,7 @@ pub struct Fitness {
     membership: Rc<Membership>,
     monitor: Rc<PeerMonitor>,
     drain: Rc<Drain>,
+    placement: Rc<Placement>,
     disk: DiskHealth,
     timing: Timing,
 }
@@ -117,6 +122,7 @@ impl Fitness {
             membership: gossip.membership.clone(),
             monitor: gossip.monitor.clone(),
             drain: gossip.drain.clone(),
+            placement: gossip.placement.clone(),
             disk,
             timing: gossip.peers.timing(),
         }
@@ -152,6 +158,10 @@ impl Fitness {
             (group.is_recovering(), Unfit::LostState),
             (group.is_stopping(), Unfit::Stopping),
             (group.lacks_disk_space_to_lead(), Unfit::NoDiskSpace),
+            (
+                self.placement.local_status().priority == 0 && group.has_other_voters(),
+                Unfit::ZeroPriority,
+            ),
         ])
     }
 
@@ -223,7 +233,8 @@ pub(crate) async fn avoid_leadership(fitness: Rc<Fitness>, group: GroupHandle) {
             | Unfit::DiskFull
             | Unfit::NoDiskSpace
             | Unfit::Removed
-            | Unfit::Drained),
+            | Unfit::Drained
+            | Unfit::ZeroPriority),
         ) = fitness.as_leader(&group)
         else {
             // The consensus layer enforces the other reasons, without an exception.
@@ -244,7 +255,10 @@ pub(crate) async fn avoid_leadership(fitness: Rc<Fitness>, group: GroupHandle) {
         has_logged_failure &= group.is_leader();
         let result = match reason {
             _ if !group.is_leader() || !group.has_other_voters() => continue,
-            Unfit::Drained => group.transfer_to_best_voter(|it| fitness.drain.may_lead(it)).await,
+            Unfit::Drained => fitness.drain.transfer_to_undrained(&group).await,
+            Unfit::ZeroPriority => {
+                group.transfer_to_best_voter(|it| fitness.drain.may_lead(it)).await
+            }
             Unfit::NoDiskSpace => {
                 let may_lead = |it| group.has_disk_space(it) && fitness.drain.may_lead(it);
                 group.transfer_to_best_voter(may_lead).await

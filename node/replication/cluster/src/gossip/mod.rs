@@ -35,6 +35,7 @@ use self::schedule::{Peer, PingLimits, PingSchedule, SMALL_CLUSTER_NODES};
 pub use self::settings::SettingsStatus;
 pub(crate) use self::version::VersionReport;
 use crate::fitness::drain::Drain;
+use crate::fitness::placement::{Placement, PlacementStatus};
 use crate::local::versions::Versions;
 use crate::membership::{Membership, RemovalNotice};
 use crate::peers::addresses::Addresses;
@@ -89,6 +90,8 @@ struct PingPayload {
     removed: Option<RemovalNotice>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_drained: bool,
+    #[serde(default, skip_serializing_if = "PlacementStatus::is_default")]
+    placement: PlacementStatus,
     /// The sender has Redis replicas (PSYNC).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_redis_replicas: bool,
@@ -229,6 +232,7 @@ pub struct Gossip {
     pub(crate) copies: Rc<CopyDetector>,
     pub(crate) digests: Rc<Digests>,
     pub(crate) drain: Rc<Drain>,
+    pub(crate) placement: Rc<Placement>,
     pub(crate) memory: Rc<MemoryReports>,
     pub(crate) migrations: Rc<Migrations>,
     pub(crate) gateways: Rc<Gateways>,
@@ -497,6 +501,7 @@ impl Gossip {
             verified: self.digests.own_digest(),
             removed,
             is_drained: self.drain.is_drained(),
+            placement: self.placement.local_status(),
             has_redis_replicas: self.redis_replicas.has_local(),
             sync: self.sync_pacing.local_report(Instant::now()),
             gateway: self.gateways.local(),
@@ -529,6 +534,7 @@ impl Gossip {
             verified,
             removed,
             is_drained,
+            placement,
             has_redis_replicas,
             sync,
             gateway,
@@ -550,6 +556,7 @@ impl Gossip {
         self.set_settings_status(node, settings.unwrap_or_default());
         self.migrations.merge_progress(migrations);
         self.drain.set_peer_drained(node, is_drained);
+        self.placement.set_peer(node.raft_id(), placement);
         self.gateways.set_peer(node, gateway);
         if is_reply {
             self.membership.on_removal_notice(node, removed);

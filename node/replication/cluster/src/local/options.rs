@@ -7,7 +7,7 @@ use quoris_topology::{Address, EndpointType};
 use serde::{Deserialize, Serialize};
 
 /// The `cluster-*` directives that this crate uses.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent directives")]
 pub struct ClusterOptions {
     /// `cluster-enabled`: whether `CLUSTER …` commands are available.
@@ -21,6 +21,8 @@ pub struct ClusterOptions {
     pub require_full_coverage: bool,
     /// `cluster-balance-leaders`.
     pub balances_leaders: bool,
+    /// `replica-priority`.
+    pub priority: u32,
     /// `cluster-seeds`: bus addresses, as `host:port`.
     pub seeds: Vec<String>,
 }

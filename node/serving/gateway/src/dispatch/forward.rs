@@ -45,6 +45,8 @@ impl Runner<'_> {
                 UnitKind::Blocking { writes }
             }
             Run::Read(_) if !entry.has_handler && self.reads_locally(parsed, entry, &args) => {
+                let cluster = &self.gateway.cluster;
+                cluster.placement.count_from_gateway(cluster.view.raft_id(), 1);
                 return None;
             }
             Run::Read(_) if !entry.has_handler => UnitKind::Read,

@@ -100,7 +100,15 @@ impl<'a> Runner<'a> {
         if self.last_command.is_some() {
             session.activity.last_command.set(self.last_command);
         }
-        if self.has_joined_batch && session.standalone().is_none() {
+        if session.standalone().is_some() {
+            return self.has_joined_batch;
+        }
+        let placement = &self.gateway.cluster.placement;
+        match session.proxy() {
+            Some(proxy) => placement.count_from_gateway(proxy.gateway_id, self.command_count),
+            None => placement.count_direct(self.command_count),
+        }
+        if self.has_joined_batch {
             self.gateway.instruments.traces.on_batch_joined(self.now);
             self.gateway.clients.flusher.wake();
         }

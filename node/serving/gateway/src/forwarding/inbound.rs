@@ -214,6 +214,7 @@ impl StreamTask {
                 gateway.pubsub.acknowledge_log(self.stream.borrow().node(), index);
             }
             (Event::Step(step), _) => {
+                gateway.cluster.placement.count_from_gateway(self.stream.borrow().node(), 1);
                 super::participant::on_step(gateway, &self.stream, &self.proxies, client, step)
             }
             (Event::ServeBlocked, _) => gateway.service.retry_blocked(),

@@ -45,7 +45,8 @@ pub(super) fn create(
     let peer = settings.address.parse().unwrap_or(local);
     let endpoint = Endpoint { peer, local, descriptor: -1, is_encrypted: false };
     let state = RefCell::new(leader::Proxy::new(client));
-    let origin = Origin::Proxy(Box::new(Proxy { stream: Rc::clone(stream), state }));
+    let gateway_id = stream.borrow().node();
+    let origin = Origin::Proxy(Box::new(Proxy { gateway_id, stream: Rc::clone(stream), state }));
     let (id, now_ms) = (gateway.clients.next_id(), gateway.service.unix_ms(Instant::now()));
     let session = Rc::new(Session::new(id, Box::new(tokio::io::empty()), endpoint, origin, now_ms));
     configure(gateway, &session, settings);

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use quoris_forwarding::leader;
 
 pub struct Proxy {
+    pub(crate) gateway_id: quoris_types::RaftId,
     pub(crate) stream: Rc<RefCell<leader::Stream>>,
     pub(crate) state: RefCell<leader::Proxy>,
 }

@@ -29,7 +29,7 @@ fields! { FIELDS:
     "quoris_master_link_error" => |cx| cx.server.upstream.last_error(),
     "slave_read_repl_offset" => |cx| offset(cx, cx.status.last_index.unwrap_or(LogIndex::FIRST)),
     "slave_repl_offset" => |cx| offset(cx, LogIndex(index(cx.status.applied))),
-    "slave_priority" => |cx| if_replica(cx, 100_u32),
+    "slave_priority" => |cx| if_replica(cx, cx.gateway.config.borrow().replica_priority()),
     "slave_read_only" => |cx| if_replica(cx, true),
     "replica_announced" => |cx| if_replica(cx, true),
     "connected_slaves" => |cx| {

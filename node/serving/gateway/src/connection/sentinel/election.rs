@@ -1,9 +1,10 @@
 //! Chooses the master from the statuses that the nodes exchange in their pings.
 //!
 //! Every node adopts the newest term that it has heard of, so a replaced master does not return.
-//! While that master is not ready or does not answer, a node votes for the gateway that has been
-//! ready for the longest time. That gateway starts the next term once most of the nodes that it
-//! reaches have voted for it. A master that knows that it is not ready names its successor itself.
+//! While that master is not ready or does not answer, a node votes for the gateway with the best
+//! `replica-priority` that has been ready for the longest time. That gateway starts the next term once
+//! most of the nodes that it reaches have voted for it. A master names its successor itself if it knows
+//! that it is not ready, or if a gateway with a better priority has been ready for a while.
 //!
 //! Unlike in Redis Sentinel, two masters are harmless. The votes only keep one node with a bad
 //! connection from moving all clients.
@@ -14,6 +15,9 @@ use quoris_cluster::MasterTerm;
 use quoris_topology::NodeId;
 
 use super::instances::Instance;
+
+/// A gateway that keeps failing must not move the clients each time.
+const PRIORITY_DELAY_MS: u64 = 20_000;
 
 pub(super) fn newest_term(instances: &[Instance]) -> Option<MasterTerm> {
     instances.iter().filter_map(|it| it.status.master).max()
@@ -29,7 +33,20 @@ pub(super) fn next_term(instances: &[Instance]) -> Option<MasterTerm> {
         ready_since_ms: Reverse(it.status.ready_since_ms),
         node: it.id,
     };
-    others.filter(|it| it.may_be_master()).map(term).max()
+    others.filter(|it| it.may_be_master()).max_by_key(|it| (Reverse(it.rank()), term(it))).map(term)
+}
+
+/// Returns the next term if `local` is the master, and should yield to a better priority.
+pub(super) fn yield_to_priority(
+    instances: &[Instance],
+    local: NodeId,
+    now_ms: u64,
+) -> Option<MasterTerm> {
+    let rank = |node| instances.iter().find(|it| it.id == node).map(Instance::rank);
+    newest_term(instances).filter(|term| term.node == local)?;
+    let next = next_term(instances)?;
+    let is_stable = now_ms.saturating_sub(next.ready_since_ms.0?) >= PRIORITY_DELAY_MS;
+    (is_stable && rank(next.node) < rank(local)).then_some(next)
 }
 
 /// Returns the master and the vote of the node `local`. Without another gateway to confirm the

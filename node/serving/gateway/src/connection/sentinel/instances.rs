@@ -15,6 +15,7 @@ pub(super) struct Instance {
     /// Empty for a node that has not learned its own address, which can only be this one.
     host: String,
     pub(super) status: GatewayStatus,
+    priority: u32,
     /// It has answered this node's last ping.
     pub(super) is_reachable: bool,
 }
@@ -30,6 +31,7 @@ pub(super) fn instances(gateway: &Gateway) -> Vec<Instance> {
         Some(Instance {
             id: node.id,
             status: status?,
+            priority: cluster.placement.priority(node.id.raft_id()),
             host: node.hostname.as_ref().filter(|_| prefers_hostname).unwrap_or(&node.host).clone(),
             is_reachable: is_local
                 || cluster.monitor.health_of(node.id).liveness == Liveness::Alive,
@@ -41,6 +43,11 @@ pub(super) fn instances(gateway: &Gateway) -> Vec<Instance> {
 impl Instance {
     pub(super) fn is_ready(&self) -> bool {
         self.is_reachable && self.status.ready_since_ms.is_some()
+    }
+
+    /// Orders `replica-priority` from best to worst, which is 0.
+    pub(super) fn rank(&self) -> u32 {
+        self.priority.wrapping_sub(1)
     }
 
     pub(super) fn may_be_master(&self) -> bool {
@@ -96,7 +103,7 @@ impl Instance {
             ("master-link-status", if self.is_ready() { "ok" } else { "err" }),
             ("master-host", &master_host),
             ("master-port", &master_port.to_string()),
-            ("slave-priority", "100"),
+            ("slave-priority", &self.priority.to_string()),
             ("slave-repl-offset", "0"),
             ("replica-announced", "1"),
         ];

@@ -1,7 +1,7 @@
 //! The Sentinel port, through which clients find a node whose standalone port is ready.
 //!
 //! Any ready gateway can act as the "master". The nodes [choose one](election), which changes only
-//! when it fails, is drained or cannot reach a leader, or on request.
+//! when it fails, is drained or cannot reach a leader, for a better priority, or on request.
 //!
 //! Clients check that a "replica" reports that role, while every standalone port must report a
 //! master. The replicas are therefore the second standalone ports, `sentinel-replica-port`.
@@ -58,6 +58,11 @@ pub(crate) fn update(gateway: &Gateway) {
         instances.iter_mut().filter(|it| it.id == local).for_each(|it| it.status = status);
         (status.master, status.vote) =
             election::decide(&instances, local, || cluster.monitor.reaches_shard_quorum());
+        status.master = status.master.max(election::yield_to_priority(
+            &instances,
+            local,
+            gateway.clock.unix_ms(),
+        ));
     }
     set_status(gateway, status);
 }
