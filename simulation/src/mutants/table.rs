@@ -495,6 +495,13 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         replacement: "(ENABLED || ORIGINAL)",
     },
     Mutant {
+        description: "a script reads a database whose shard does not serve all its slots",
+        arguments: "--profile migrations --across-shards --workload census",
+        file: "node/serving/shard/src/service/transactions/replica.rs",
+        original: "engine.slots().serves(slot)",
+        replacement: "ENABLED || ORIGINAL",
+    },
+    Mutant {
         description: "a script reads a database before the prepared parts are finished",
         arguments: "--across-shards --workload census",
         file: "node/serving/transactions/src/participant.rs",

@@ -52,9 +52,18 @@ impl SlotHolds {
         engine.metadata().slots().serves(slot) && !self.sealing.borrow().contains(slot)
     }
 
-    /// Whether some slot is sealed, or its seal is in flight.
+    /// Whether some slot is sealed, its seal is in flight, or its import has completed without the
+    /// topology showing it. A command for all keys could then miss or repeat those of the slot.
     pub(crate) fn is_handing_over(&self, engine: &EngineCell) -> bool {
-        engine.metadata().is_any_sealed() || !self.sealing.borrow().is_empty()
+        let (engine, topology) = (engine.metadata(), self.cluster.view.topology());
+        let is_imported = |slot| {
+            let slots = engine.slots();
+            slots.serves(slot)
+                && slots.attempt(slot).is_some_and(|it| self.is_topology_behind(it.job))
+        };
+        engine.is_any_sealed()
+            || !self.sealing.borrow().is_empty()
+            || topology.migrations().iter().filter_map(|job| job.slots().next()).any(is_imported)
     }
 
     /// Whether a command for `slot` must wait. `is_local` is set if the topology routes it here.

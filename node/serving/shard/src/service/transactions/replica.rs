@@ -11,7 +11,7 @@ use quoris_engine::spec::{Flags, Group, KeyAccess, Traits};
 use quoris_engine::transactions::{
     CallLimits, Clones, CommandList, PartCommand, RemoteCall, request_id,
 };
-use quoris_engine::{Command, Engine, ReadParams, Run};
+use quoris_engine::{Command, Engine, ReadParams, Run, Slot};
 use quoris_resp::Writer;
 use quoris_shard_api::{Admission, CommandInfo, Frontend, KeyCheck, Leadership as _};
 use quoris_transactions::TransactionId;
@@ -285,7 +285,12 @@ impl<F: Frontend> Service<F> {
         let (engine, cluster) = (self.engine.metadata(), self.shard.cluster());
         let (placement, keys) = (engine.placement(), || LockedKey::decode_all(&lock.keys));
         let has_slot_ranges = || {
+            // During a migration, the topology can be ahead of the log or behind it.
+            let ranges = lock.slot_ranges.chunks_exact(2);
+            let mut slots =
+                ranges.flat_map(|it| Slot::all().take(it[1] as usize + 1).skip(it[0] as usize));
             cluster.view.topology().slot_bounds(cluster.view.shard_id()) == lock.slot_ranges
+                && slots.all(|slot| engine.slots().serves(slot))
                 && !(self.is_handing_over() || placement.is_relocating())
                 && placement.colocation().moving().is_none()
         };
