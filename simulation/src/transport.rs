@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use quoris_env::Transport;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
@@ -123,7 +124,7 @@ impl Transport for SimulatedTcp {
 pub struct SimulatedListener {
     backlog: mpsc::UnboundedReceiver<io::Result<(TcpStream, SocketAddr)>>,
     /// Owns the socket. An aborted task would release the port too late for a restart.
-    accept_loop: Arc<Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>>,
+    accept_loop: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
     transport: SimulatedTcp,
 }
 

@@ -100,7 +100,7 @@ fn a_late_attempt_does_not_wait_for_a_hung_shard_beyond_the_request_timeout() {
     let (cx, mut steps) = (Context::from_waker(Waker::noop()), Vec::new());
     for elapsed in (0..).map(|round| round * ROUND) {
         assert!(elapsed <= LIMITS.request_timeout + 2 * LIMITS.step_timeout, "it still waits");
-        if elapsed == LIMITS.request_timeout - 5 * ROUND {
+        if elapsed + 5 * ROUND == LIMITS.request_timeout {
             for (shard, id) in steps.drain(..) {
                 coordinator.on_reply(shard, id, reply(Status::Conflict), start + elapsed);
             }

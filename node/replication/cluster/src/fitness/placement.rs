@@ -30,6 +30,7 @@ impl Default for PlacementStatus {
 }
 
 impl PlacementStatus {
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
     pub(crate) fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -196,17 +196,8 @@ impl Gateway {
         ) -> Rc<dyn ShardService<Session>>,
         new_replicas: impl FnOnce(ReplicaParts) -> Rc<dyn RedisReplicas>,
     ) -> Rc<Self> {
-        let GatewayParts {
-            config,
-            cluster,
-            node_commands,
-            ports,
-            tls,
-            clock,
-            process,
-            read_seed,
-            limits,
-        } = arguments;
+        let GatewayParts { config, cluster, node_commands, ports, tls, clock, limits, .. } =
+            arguments;
         let GatewayConfig { config, registry, users } = config;
         let stats = Rc::new(Stats::new(registry.entries().len()));
         stats.tracks_latency.set(config.latency_tracking());
@@ -217,17 +208,15 @@ impl Gateway {
             let service = new_service(gateway.clone(), &registry, script_hooks.clone());
             let clients =
                 Rc::new(Clients::new(config.clone(), stats.clone(), service.clone(), limits));
-            let forwarder = Rc::new(RefCell::new(Forwarder::new(
-                cluster.view.shard_id(),
-                cluster.peers.next_seed(),
-            )));
+            let forwarder = Forwarder::new(cluster.view.shard_id(), cluster.peers.next_seed());
+            let forwarder = Rc::new(RefCell::new(forwarder));
             let hub = Rc::new(Hub::new(clients.clone()));
             let instruments = Rc::new(Instruments::new(
                 &config.borrow(),
                 clients.clone(),
                 clock.clone(),
                 ports.clone(),
-                process,
+                arguments.process,
             ));
             let notifications = Notifications::new(hub.clone(), &config.borrow());
             let redis_replicas = new_replicas(ReplicaParts {
@@ -296,7 +285,7 @@ impl Gateway {
                 read_buffer: RefCell::new(vec![0; READ_BUFFER_BYTES].into_boxed_slice()),
                 limits: Cell::default(),
                 reads_touch_keys: Cell::default(),
-                read_seed: Cell::new(read_seed),
+                read_seed: Cell::new(arguments.read_seed),
             }
         });
         if !gateway.cluster.view.is_single_node() || gateway.ports.get().main_standalone() != 0 {
