@@ -158,6 +158,7 @@ metadata:
     app.kubernetes.io/component: standalone
 spec:
   type: ClusterIP
+  trafficDistribution: PreferClose
   selector:
     app.kubernetes.io/name: quoris
     app.kubernetes.io/instance: "quoris"
