@@ -26,7 +26,7 @@ struct MemoryNetwork {
     outage: Arc<Mutex<Option<(SocketAddr, Instant)>>>,
 }
 
-/// What becomes of the port of a failed leader.
+/// The state of the port of a failed leader.
 #[derive(Clone, Copy, Debug)]
 enum Port {
     Closed,
