@@ -22,6 +22,9 @@ const CACHE_BYTES: u64 = 1024 * 1024;
 /// Interval of sled's background flush. [`EventStore::flush`] writes records sooner.
 const FLUSH_INTERVAL_MS: u64 = 10_000;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Opening waits for the lock of the database for up to 30 seconds.
+const LOCK_POLLS_MAX: u32 = 3000;
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An error of the event store.
 #[derive(Debug, thiserror::Error)]
@@ -99,6 +102,7 @@ impl EventStore {
     /// Panics if sled does, which also indicates corruption.
     pub fn open(dir: &Path) -> Result<EventStore, EventStoreError> {
         let path = newest_database(dir).map_err(io_error(dir))?;
+        wait_until_unlocked(&path);
         let config = sled::Config::new().path(&path).cache_capacity(CACHE_BYTES);
         let opened = config.flush_every_ms(Some(FLUSH_INTERVAL_MS)).open();
         let store = EventStore { database: opened.map_err(database_error(&path))?, path };
@@ -204,6 +208,21 @@ impl Series {
             .map_err(database_error(&self.path))?;
         records.reverse();
         Ok(records)
+    }
+}
+
+/// sled's background threads can hold the file of a database after it was dropped. Opening it would
+/// then fail as if it were corrupt.
+#[expect(clippy::disallowed_methods, reason = "the simulation has no event store")]
+fn wait_until_unlocked(database: &Path) {
+    let Ok(file) = fs::File::open(database.join("db")) else { return };
+    for _ in 0..LOCK_POLLS_MAX {
+        if !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+            // A child process that is being started may share the descriptor, so closing it is not
+            // enough.
+            return drop(file.unlock());
+        }
+        thread::sleep(LOCK_POLL_INTERVAL);
     }
 }
 

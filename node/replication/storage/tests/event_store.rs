@@ -76,11 +76,25 @@ fn corrupt_database_is_quarantined_and_only_the_last_is_kept() {
         // file.
         drop(EventStore::open(dir.path()).unwrap());
         let file = fs::File::options().write(true).open(database_path(dir.path(), run)).unwrap();
+        // Waits for sled's background threads.
+        file.lock().unwrap();
         file.set_len(file.metadata().unwrap().len() / 3).unwrap();
     }
     drop(open(dir.path()));
     let exists = |number| database_path(dir.path(), number).exists();
     assert_eq!([1, 2, 3, 4].map(exists), [false, false, true, true]);
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the thread stands for those of sled")]
+fn opening_waits_for_the_previous_instance_to_release_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let previous = EventStore::open(dir.path()).unwrap();
+    std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        drop(previous);
+    });
+    EventStore::open(dir.path()).unwrap();
 }
 
 #[test]
