@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "real processes do not run on simulated time")]
 
 mod architecture;
+mod benchmark_cases;
 mod clients;
 mod cluster;
 mod dashboard;

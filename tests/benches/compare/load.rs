@@ -133,9 +133,14 @@ pub fn probe(address: SocketAddr, case: &Case) -> Result<Reply> {
 
 /// Runs `load` for one round, after a warm-up of a fifth of its length.
 pub fn run(address: SocketAddr, load: &Load, round: Duration) -> Result<Measurement> {
+    run_spread(&[address], load, round)
+}
+
+/// Like [`run`], with the connections spread evenly over `addresses`.
+pub fn run_spread(addresses: &[SocketAddr], load: &Load, round: Duration) -> Result<Measurement> {
     let mut poll = Poll::new()?;
     let mut connections = Vec::new();
-    for token in 0..load.connections {
+    for (token, address) in (0..load.connections).zip(addresses.iter().cycle()) {
         let blocking = std::net::TcpStream::connect(address).context("connect")?;
         blocking.set_nodelay(true)?;
         blocking.set_nonblocking(true)?;

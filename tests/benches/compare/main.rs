@@ -16,6 +16,9 @@
 //!
 //! - `throughput`: one and three nodes against Redis and Valkey, with each kind of persistence.
 //!   `throughput:single-none` only prints one table.
+//! - `commands`: the CPU time of every command on one node. `commands:PF,BIT` only prints the cases
+//!   that contain `PF` or `BIT`.
+//! - `capacity`: the CPU time of the busiest thread, with clients spread over three gateways
 //! - `collections`: collection commands on one node
 //! - `messages`: scripts, transactions, pub/sub and blocking commands on one node
 //! - `scripts`: expensive scripts on one node, and a job queue on three
@@ -36,8 +39,10 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 
 mod blocking_latency;
+mod capacity;
 mod catch_up;
 mod collections;
+mod commands;
 mod delay;
 mod eviction;
 mod failover;
@@ -91,16 +96,19 @@ fn main() -> Result<()> {
         }
     }
     if suites.is_empty() {
-        let all = "throughput collections messages scripts idle standalone zones memory eviction \
-                   snapshots catch-up migration failover features sustained transactions \
-                   idle-cluster scale";
+        let all = "throughput commands capacity collections messages scripts idle standalone zones \
+                   memory eviction snapshots catch-up migration failover features sustained \
+                   transactions idle-cluster scale";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
     let run = page::describe_run()?;
     println!("{run}\nP is the pipeline depth, and conn. the number of client connections.\n");
     for suite in suites {
-        match suite.as_str() {
-            "throughput" => throughput::run(options, "")?,
+        let (name, filter) = suite.split_once(':').unwrap_or((&suite, ""));
+        match name {
+            "throughput" => throughput::run(options, filter)?,
+            "commands" => commands::run(options, filter)?,
+            "capacity" => capacity::run(options)?,
             "collections" => collections::run(options)?,
             "messages" => messages::run(options)?,
             "scripts" => scripts::run(options)?,
@@ -118,10 +126,7 @@ fn main() -> Result<()> {
             "scale" => scale::run()?,
             "idle-cluster" => scale::idle()?,
             "sustained" => sustained::run(options)?,
-            other => match other.strip_prefix("throughput:") {
-                Some(filter) => throughput::run(options, filter)?,
-                None => bail!("unknown benchmark suite {other}"),
-            },
+            other => bail!("unknown benchmark suite {other}"),
         }
         let report = page::take_report();
         if !options.quick && !suite.contains(':') {

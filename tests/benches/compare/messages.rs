@@ -19,7 +19,7 @@ const RELEASE_SCRIPT: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then \
 const RELEASE_DIGEST: &str = "e9f69f2beb755be68b5e456ee2ce9aadfbc4ebf4";
 
 /// A fixed-window rate limiter.
-const LIMITER_SCRIPT: &str = "local count = redis.call('INCR', KEYS[1]) \
+pub const LIMITER_SCRIPT: &str = "local count = redis.call('INCR', KEYS[1]) \
     if count == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return count";
 const LIMITER_DIGEST: &str = "d23a0b21133209c713b679bf36cbb42db77bf6e6";
 
@@ -44,6 +44,15 @@ fn lock_key(random: u64) -> String {
     format!("lock:{:06}", random % KEYS)
 }
 
+pub const LIMITER: Case = Case {
+    name: "EVALSHA, rate limiter",
+    reply_lines: 1,
+    encode: |out, random| {
+        let key = format!("rate:{:06}", random % KEYS);
+        request(out, &["EVALSHA", LIMITER_DIGEST, "1", &key, "60000"]);
+    },
+};
+
 const CASES: &[Case] = &[
     Case {
         name: "EVALSHA, compare-and-delete, mismatch",
@@ -62,14 +71,7 @@ const CASES: &[Case] = &[
             request(out, &["EVALSHA", RELEASE_DIGEST, "1", &key, "token"]);
         },
     },
-    Case {
-        name: "EVALSHA, rate limiter",
-        reply_lines: 1,
-        encode: |out, random| {
-            let key = format!("rate:{:06}", random % KEYS);
-            request(out, &["EVALSHA", LIMITER_DIGEST, "1", &key, "60000"]);
-        },
-    },
+    LIMITER,
     Case {
         name: "EVALSHA, ten commands",
         reply_lines: 1,

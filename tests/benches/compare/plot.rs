@@ -10,18 +10,22 @@ const WIDTH: usize = 720;
 const LABEL_WIDTH: usize = 200;
 const BAR_WIDTH_MAX: f64 = 460.0;
 const BAR_HEIGHT: usize = 12;
-const GROUP_HEIGHT: usize = 3 * BAR_HEIGHT + 10;
+const GROUP_GAP: usize = 10;
 const LEGEND_HEIGHT: usize = 32;
 
 /// Draws one group of bars per case. The rates are in the order of [`SERVER_NAMES`], and are shown
-/// relative to the higher of the last two.
-pub fn relative_bars(cases: &[(String, [f64; 3])]) -> String {
-    let relative = |rates: &[f64; 3]| rates.map(|rate| rate / rates[1].max(rates[2]));
+/// relative to the highest of the peers.
+pub fn relative_bars<const N: usize>(cases: &[(String, [f64; N])]) -> String {
+    let relative = |rates: &[f64; N]| {
+        let best_peer = rates[1..].iter().copied().fold(0.0, f64::max);
+        rates.map(|rate| rate / best_peer)
+    };
     let ratio_max = cases.iter().flat_map(|(_, rates)| relative(rates)).fold(1.0, f64::max);
-    let height = LEGEND_HEIGHT + cases.len() * GROUP_HEIGHT;
-    let mut svg = canvas_with_legend(height, &SERVER_NAMES);
+    let group_height = N * BAR_HEIGHT + GROUP_GAP;
+    let mut svg =
+        canvas_with_legend(LEGEND_HEIGHT + cases.len() * group_height, &SERVER_NAMES[..N]);
     for (index, (case, rates)) in cases.iter().enumerate() {
-        let top = LEGEND_HEIGHT + index * GROUP_HEIGHT;
+        let top = LEGEND_HEIGHT + index * group_height;
         svg += &text(8.0, top + BAR_HEIGHT, case);
         for (row, (ratio, color)) in relative(rates).into_iter().zip(COLORS).enumerate() {
             let width = ratio / ratio_max * BAR_WIDTH_MAX;

@@ -34,7 +34,7 @@ pub struct Server {
     /// Where to send requests.
     pub address: SocketAddr,
     /// The process that listens on `address`.
-    pid: u32,
+    pub pid: u32,
     _nodes: Vec<Node>,
     processes: Vec<Child>,
     _dirs: Vec<TempDir>,
@@ -70,6 +70,12 @@ impl Server {
     /// CPU time that the process behind `address` has used so far, all threads.
     pub fn cpu_time(&self) -> Duration {
         cpu_time_of(self.pid)
+    }
+
+    /// Whether a thread of the process behind `address` is running or waits for a core.
+    pub fn is_running(&self) -> bool {
+        // The state follows the parenthesized name.
+        thread_files(self.pid, "stat").any(|(_, stat)| stat.contains(") R "))
     }
 
     /// Resident memory of the process behind `address`, in bytes.
@@ -241,12 +247,22 @@ pub fn unpin_load() {
 
 /// Returns the CPU time of all threads of a process.
 pub fn cpu_time_of(pid: u32) -> Duration {
-    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return Duration::ZERO };
-    let nanos = threads.flatten().filter_map(|thread| {
-        let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
-        text.split_whitespace().next()?.parse::<u64>().ok()
-    });
-    Duration::from_nanos(nanos.sum())
+    thread_cpu_times(pid).map(|(_, time)| time).sum()
+}
+
+/// Returns the ID and the CPU time of each thread of a process.
+pub fn thread_cpu_times(pid: u32) -> impl Iterator<Item = (OsString, Duration)> {
+    thread_files(pid, "schedstat").filter_map(|(thread, text)| {
+        Some((thread, Duration::from_nanos(text.split_whitespace().next()?.parse().ok()?)))
+    })
+}
+
+/// Returns the ID of each thread of a process, and the contents of its file `name`.
+fn thread_files(pid: u32, name: &str) -> impl Iterator<Item = (OsString, String)> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.filter_map(move |it| {
+        Some((it.file_name(), fs::read_to_string(it.path().join(name)).ok()?))
+    })
 }
 
 /// Describes the CPU and kernel for the report header.

@@ -73,7 +73,7 @@ pub fn skipped_row(case: &str, reason: &str) {
     report!("| {case} | {reason} | | | | | | | |");
 }
 
-fn median<T: PartialOrd + Copy>(mut values: Vec<T>) -> T {
+pub fn median<T: PartialOrd + Copy>(mut values: Vec<T>) -> T {
     values.sort_by(|a, b| a.partial_cmp(b).expect("rates and times are ordered"));
     values[values.len() / 2]
 }
