@@ -25,11 +25,12 @@ const FILES_MAX: usize = 256;
 const BUS_MAX: usize = 1024;
 /// The connections to and from one peer that are open at the same time.
 const BUS_PER_PEER: usize = 10;
+/// Per node: sockets that other nodes of the process have passed to it.
+const HANDOFFS_MAX: usize = 64;
 /// The usual default limit. Up to it, the shares other than that of clients stay small.
 const LOW_LIMIT: usize = 1024;
 
-/// The shares of the descriptor limit. `files`, `bus`, `unauthenticated` and `clients` are per
-/// node.
+/// The shares of the descriptor limit. All but `admin` are per node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DescriptorBudget {
     /// The soft `RLIMIT_NOFILE` that is divided.
@@ -44,6 +45,8 @@ pub struct DescriptorBudget {
     bus_max: usize,
     /// Unauthenticated client connections beyond `clients`.
     pub unauthenticated: usize,
+    /// Sockets on their way to the node. Zero if it is alone in the process.
+    pub handoffs: usize,
     /// The highest possible `maxclients`, which a node without peers can reach.
     pub clients: usize,
 }
@@ -77,7 +80,7 @@ impl DescriptorBudget {
 
     /// Raises the limit as far as needed, divides it, and reserves the share for files.
     fn raise_and_divide(nodes: usize, has_admin: bool, maxclients: usize) -> Self {
-        let per_node = maxclients + FILES_MAX + BUS_MAX + UNAUTHENTICATED_RESERVE;
+        let per_node = maxclients + FILES_MAX + BUS_MAX + UNAUTHENTICATED_RESERVE + HANDOFFS_MAX;
         // Small values would scale the other shares down.
         let required = PROCESS_RESERVE + ADMIN_MAX + nodes * per_node.max(4 * BUS_MAX);
         let budget = Self::divide(raise_limit(required as u64) as usize, nodes, has_admin);
@@ -95,8 +98,9 @@ impl DescriptorBudget {
         let files = part(share, 6, 80).clamp(FILES_MIN, FILES_MAX);
         let (bus, bus_max) = (part(share, 3, 64).min(BUS_MAX), (share / 3).min(BUS_MAX));
         let unauthenticated = part(share, 12, 24).min(UNAUTHENTICATED_RESERVE);
-        let clients = share.saturating_sub(files + bus + unauthenticated);
-        Self { limit, nodes, files, admin, bus, bus_max, unauthenticated, clients }
+        let handoffs = if nodes > 1 { part(share, 24, 8).min(HANDOFFS_MAX) } else { 0 };
+        let clients = share.saturating_sub(files + bus + unauthenticated + handoffs);
+        Self { limit, nodes, files, admin, bus, bus_max, unauthenticated, handoffs, clients }
     }
 
     /// The number of clients that leaves room for the connections of `peers` other nodes.
@@ -150,7 +154,11 @@ mod tests {
         for limit in (0..5000).chain([65_536, 1 << 20]) {
             for (nodes, has_admin) in [(1, false), (1, true), (3, true), (64, true)] {
                 let budget = DescriptorBudget::divide(limit, nodes, has_admin);
-                let per_node = budget.files + budget.bus + budget.unauthenticated + budget.clients;
+                let per_node = budget.files
+                    + budget.bus
+                    + budget.unauthenticated
+                    + budget.handoffs
+                    + budget.clients;
                 let total = PROCESS_RESERVE + budget.admin + nodes * per_node;
                 assert!(budget.clients == 0 || total <= limit, "{budget:?}");
             }

@@ -1,7 +1,7 @@
 //! A host: one process that runs one or more nodes.
 //!
 //! A single node runs on the main thread. Multiple nodes run on one thread each and share only
-//! [bus connections](Multiplexer); the main thread supervises them:
+//! [bus connections](Multiplexer) and [new sockets](quoris_gateway::Siblings); the main thread supervises them:
 //!
 //! - A node that fails or cannot start is restarted after a delay. The other nodes are unaffected.
 //! - A node that a client shut down stays down until the process restarts.

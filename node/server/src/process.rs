@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quoris_config::LogLevel;
+use quoris_gateway::Siblings;
 use quoris_gateway::process::{CpuUse, MemoryUse, Process};
 use quoris_gateway::trace::Trace;
 use quoris_shard::AttributedMemory;
@@ -39,6 +40,7 @@ pub struct SystemProcess {
     /// The node's row in `usage`.
     index: usize,
     pub(crate) descriptors: Cell<DescriptorBudget>,
+    pub(crate) siblings: Option<Siblings>,
 }
 
 /// The memory that each node of the process has last attributed.
@@ -100,8 +102,9 @@ impl SystemProcess {
         descriptors: DescriptorBudget,
     ) -> Self {
         let descriptors = Cell::new(descriptors);
+        let nodes = usage.0.len();
         let process =
-            SystemProcess { logging, arena, nodes: usage.0.len(), usage, index, descriptors };
+            SystemProcess { logging, arena, nodes, usage, index, descriptors, siblings: None };
         process.thread_start_hook()();
         process
     }
@@ -266,6 +269,14 @@ impl Process for SystemProcess {
 
     fn unauthenticated_reserve(&self) -> usize {
         self.descriptors.get().unauthenticated
+    }
+
+    fn siblings(&self) -> Option<Siblings> {
+        self.siblings.clone()
+    }
+
+    fn handoff_queue_len(&self) -> usize {
+        self.descriptors.get().handoffs.max(1)
     }
 
     fn set_log_level(&self, level: LogLevel) {

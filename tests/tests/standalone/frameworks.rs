@@ -133,6 +133,15 @@ fn frameworks_see_no_error_while_their_colocated_database_migrates() {
 }
 
 #[test]
+fn frameworks_see_no_error_on_a_process_with_several_nodes() {
+    let host = super::spread::Host::start(&[]);
+    let programs = Programs::start(&FRAMEWORKS, ("plain", host.standalone_port), 120);
+    for (name, summary) in programs.stop() {
+        assert_eq!(summary, "0 errors, 0 repeated", "{name}");
+    }
+}
+
+#[test]
 fn frameworks_need_no_rule_while_the_cluster_grows_and_nodes_are_killed() {
     let mut cluster = shards::start(1, 1, &[]);
     let (port, seed) =

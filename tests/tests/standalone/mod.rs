@@ -27,6 +27,7 @@ mod sentinel;
 mod settings;
 mod shards;
 mod slow_commands;
+mod spread;
 mod transactions;
 mod undeclared;
 

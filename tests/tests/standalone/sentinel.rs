@@ -106,8 +106,10 @@ fn the_gateway_with_the_best_priority_becomes_the_master() {
         (master_of(&cluster, sentinels[0]) != first).then_some(())
     });
     assert_eq!(master_of(&cluster, sentinels[0]), best);
-    let replicas = Client::connect(sentinels[0]).call("SENTINEL REPLICAS mymaster");
-    assert!(replicas.contains("slave-priority 0 "), "{replicas}");
+    wait::until("Sentinel reports the priority of the replica", || {
+        let replicas = Client::connect(sentinels[0]).call("SENTINEL REPLICAS mymaster");
+        replicas.contains("slave-priority 0 ").then_some(())
+    });
 }
 
 #[test]

@@ -36,6 +36,18 @@ choices! {
 }
 
 choices! {
+    /// `standalone-spread`: which node of a process serves a standalone connection.
+    StandaloneSpread {
+        /// The same node for all connections from one IP address to one port.
+        Address = "address",
+        /// Each node in turn.
+        Connection = "connection",
+        /// The node that accepts it.
+        Never = "no",
+    }
+}
+
+choices! {
     /// `appendfsync`: when the log is synced to disk.
     AppendFsync {
         /// Writes are acknowledged from the page cache and synced once per second.

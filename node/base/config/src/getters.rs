@@ -7,7 +7,7 @@ use quoris_resp::parse_double;
 
 use super::choices::{
     AppendFsync, BusEncryption, EndpointType, LogFormat, LogLevel, MaxMemoryPolicy, Permission,
-    Persistence, TlsClientAuth,
+    Persistence, StandaloneSpread, TlsClientAuth,
 };
 use super::secrets::FILE_DIRECTIVES;
 use super::table::index_of;
@@ -43,6 +43,7 @@ getters! {
     standalone_port -> u16 = number("standalone-port") => |n| n as u16;
     /// 0 if it is disabled.
     standalone_tls_port -> u16 = number("standalone-tls-port") => |n| n as u16;
+    standalone_spread -> StandaloneSpread = number("standalone-spread") => StandaloneSpread::from_index;
     standalone_timeout -> Duration = number("standalone-timeout") => |n| Duration::from_millis(n as u64);
     /// 0 if it is disabled.
     sentinel_port -> u16 = number("sentinel-port") => |n| n as u16;

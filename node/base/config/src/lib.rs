@@ -52,7 +52,7 @@ use std::path::{Path, PathBuf};
 pub use buffer_limits::{BufferLimit, BufferLimits, ClientClass};
 pub use choices::{
     AppendFsync, BusEncryption, EndpointType, LogFormat, LogLevel, MaxMemoryPolicy, Permission,
-    Persistence, TlsClientAuth,
+    Persistence, StandaloneSpread, TlsClientAuth,
 };
 pub use directive::{Directive, Effect, Kind, Mutability};
 pub use error::{ConfigError, RewriteError, SetError, ValueError};

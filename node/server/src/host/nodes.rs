@@ -10,6 +10,7 @@ use quoris_backoff::Backoff;
 use quoris_bus::Multiplexer;
 use quoris_config::Config;
 use quoris_env::{Entropy as _, Exit, ThreadSpawner, spawn_thread};
+use quoris_gateway::Siblings;
 use quoris_shard::AttributedMemory;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
@@ -51,6 +52,7 @@ struct SupervisedNode {
     config: Config,
     /// The node's jemalloc arena, which separates its memory usage from that of other nodes.
     arena: Option<Arena>,
+    siblings: Siblings,
     stop: watch::Sender<StopRequest>,
     state: NodeState,
     restart_backoff: Backoff,
@@ -95,8 +97,10 @@ impl Supervisor {
     ) -> anyhow::Result<Exit> {
         let (event_sender, events) = unbounded_channel();
         let usage = UsageTable::new(configs.len());
-        let nodes = configs.into_iter().map(|config| SupervisedNode {
+        let siblings = Siblings::for_process(configs.len());
+        let nodes = configs.into_iter().zip(siblings).map(|(config, siblings)| SupervisedNode {
             config,
+            siblings,
             arena: Arena::create(),
             restart_backoff: Backoff::new(
                 RESTART_DELAY_MIN,
@@ -185,15 +189,16 @@ impl Supervisor {
         let (usage, descriptors) = (self.usage.clone(), self.descriptors);
         let node = &mut self.nodes[index];
         node.state = NodeState::Starting;
-        let (config, arena) = (node.config.clone(), node.arena);
+        let (config, arena, siblings) = (node.config.clone(), node.arena, node.siblings.clone());
         let (stop, logging) = (node.stop.subscribe(), self.logging.clone());
         let (event_sender, registry) = (self.event_sender.clone(), self.registry.clone());
         let multiplexer = Some(self.multiplexer.clone());
         let thread = std::thread::Builder::new().name(format!("node-{}", config.main_port()));
         let run = move || {
             let _span = tracing::error_span!("node", port = config.main_port()).entered();
-            let process =
+            let mut process =
                 SystemProcess::for_node(logging, arena, usage.clone(), index, descriptors);
+            process.siblings = Some(siblings);
             let wait_for = |level| {
                 let mut stop = stop.clone();
                 async move {

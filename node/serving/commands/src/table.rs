@@ -108,7 +108,11 @@ impl NodeCommands for Server {
     ) -> Result<Outcome> {
         let cx = &mut NodeCx { server: &self, gateway: &self.gateway, session };
         let handler = self.handlers[usize::from(command_index)].expect("the command has a handler");
-        match self.gateway.registry.entry(command_index).scope {
+        let entry = self.gateway.registry.entry(command_index);
+        if let Some(node) = self.gateway.sibling_for(entry, session) {
+            return all_nodes::run_on_sibling(cx, entry, node, args);
+        }
+        match entry.scope {
             Scope::Refused if session.is_standalone() => Err(node_error::CLUSTER_DISABLED),
             Scope::AllNodes(merge) if cx.spans_nodes() => {
                 all_nodes::run(cx, command_index, handler, merge, args)

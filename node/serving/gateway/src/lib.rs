@@ -76,6 +76,7 @@ pub use self::dispatch::multi;
 pub use self::gateway::{Gateway, GatewayConfig, GatewayParts, ReplicaParts};
 pub use self::hooks::{NodeCommands, Outcome, RedisReplicas};
 pub use self::net::remote;
+pub use self::net::siblings::Siblings;
 pub use self::net::socket::{Ports, RelayedPeer, Security, Socket, host_and_port};
 pub use self::net::tls::{AdminTls, Tls, TlsError};
 pub use self::registry::node_error;

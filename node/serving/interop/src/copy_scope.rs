@@ -2,7 +2,7 @@
 
 use quoris_engine::{CommandError, Result};
 use quoris_gateway::node_error;
-use quoris_gateway::session::Session;
+use quoris_gateway::session::{Origin, Session};
 use quoris_shard::Shard;
 
 /// The data that a client expects in an RDB file or a replication stream.
@@ -16,7 +16,9 @@ pub enum CopyScope {
 
 impl CopyScope {
     pub fn of(session: &Session) -> Self {
-        if session.is_standalone() { CopyScope::Cluster } else { CopyScope::Node }
+        // Peers call only for their standalone clients.
+        let is_standalone = session.is_standalone() || matches!(session.origin, Origin::Peer);
+        if is_standalone { CopyScope::Cluster } else { CopyScope::Node }
     }
 
     /// Must be repeated after the snapshot is taken, because a shard may have been added meanwhile.

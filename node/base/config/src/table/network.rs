@@ -1,7 +1,7 @@
 //! Directives for client listeners and authentication.
 
 use super::{Group, I32, PORT};
-use crate::choices::Permission;
+use crate::choices::{Permission, StandaloneSpread};
 use crate::directive::{Directive, Kind, choice, flag, integer, special, text};
 use crate::validators;
 
@@ -28,6 +28,13 @@ const DIRECTIVES: &[Directive] = &[
         10_000,
         "Time in milliseconds for which a command on the standalone port waits for a leader. It \
          then gets an error that tells whether it may have been executed.",
+    ),
+    choice(
+        "standalone-spread",
+        StandaloneSpread::KEYWORDS,
+        "address",
+        "How a process with several `nodes` spreads the connections of a standalone port over \
+         them: by the client's IP `address`, each `connection` in turn, or `no`.",
     ),
     integer(
         "sentinel-port",

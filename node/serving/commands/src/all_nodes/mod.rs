@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use quoris_cluster::Cluster;
 use quoris_engine::{Args, CommandError, Result, error};
-use quoris_gateway::registry::{Merge, NodeReply, Required};
+use quoris_gateway::registry::{CommandEntry, Merge, NodeReply, Required};
 use quoris_gateway::remote::{CallError, RemoteCommand, address_of};
 use quoris_gateway::{Gateway, Outcome, node_error};
 use quoris_resp::{Protocol, Reply, Writer, encode_command};
@@ -58,6 +58,32 @@ pub(crate) async fn run_queued(
     Ok(if closes { Outcome::Close } else { Outcome::Done })
 }
 
+/// Runs a command only on another `node` of the process. Without a reply, as after `SHUTDOWN`, the
+/// connection closes.
+pub(crate) fn run_on_sibling(
+    cx: &NodeCx<'_>,
+    entry: &CommandEntry,
+    node: NodeId,
+    args: Args<'_>,
+) -> Result<Outcome> {
+    let command = RemoteCommand::new(unrenamed(entry, args), reply_bytes_max(cx.gateway));
+    cx.defer(async move |cx| match command.run(&cx.gateway.cluster, node).await {
+        Ok(Reply::Error(text)) => Err(CommandError::text(text)),
+        Ok(reply) => cx.reply(|writer| write_reply(&reply, writer)),
+        Err(_) => {
+            cx.session.transport.kill();
+            Ok(())
+        }
+    })
+}
+
+/// Returns a request with the declared name, because `rename-command` can differ between nodes.
+fn unrenamed<'a>(entry: &CommandEntry, args: Args<'a>) -> std::vec::IntoIter<&'a [u8]> {
+    let mut arguments: Vec<_> = args.from(0).collect();
+    arguments[0] = entry.container.unwrap_or(entry.command.spec.name).as_bytes();
+    arguments.into_iter()
+}
+
 /// A command that has run on the gateway only.
 struct LocalRun {
     request: Vec<u8>,
@@ -90,11 +116,8 @@ fn run_locally(
     let (false, Ok(Some((reply, _)))) = (writer.is_truncated(), Reply::parse(&output)) else {
         return Err(error::REPLY_TOO_LARGE);
     };
-    // `rename-command` can differ between nodes.
-    let (entry, mut request) = (cx.gateway.registry.entry(command_index), Vec::new());
-    let mut arguments: Vec<_> = args.from(0).collect();
-    arguments[0] = entry.container.unwrap_or(entry.command.spec.name).as_bytes();
-    encode_command(&mut request, arguments.into_iter());
+    let mut request = Vec::new();
+    encode_command(&mut request, unrenamed(cx.gateway.registry.entry(command_index), args));
     Ok(LocalRun { request, reply, closes })
 }
 

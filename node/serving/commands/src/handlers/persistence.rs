@@ -1,6 +1,6 @@
 //! `SAVE`, `BGSAVE`, `LASTSAVE` and `BGREWRITEAOF`; see [`crate::saves`].
 
-use quoris_engine::spec::{Categories, Flags, Group, Spec, token};
+use quoris_engine::spec::{Categories, Flags, Group, Spec, Traits, token};
 use quoris_engine::{Args, Result};
 use quoris_gateway::{Outcome, node_error};
 use quoris_interop::CopyScope;
@@ -47,7 +47,8 @@ const LASTSAVE: NodeCommand = NodeCommand::infallible(
     Spec::new("lastsave", Group::Server, "1.0.0", "Returns the Unix time of the last save.")
         .tips(&["nondeterministic_output"])
         .categories(Categories::ADMIN.or(Categories::DANGEROUS))
-        .flags(Flags::FAST.or(Flags::LOADING).or(Flags::STALE)),
+        .flags(Flags::FAST.or(Flags::LOADING).or(Flags::STALE))
+        .traits(Traits::ANSWERS_PEERS),
     lastsave,
 )
 .requirement(Requirement::None);

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::options::Keyword;
-use quoris_engine::spec::{Flags, Group, Spec, one_of, token};
+use quoris_engine::spec::{Flags, Group, Spec, Traits, one_of, token};
 use quoris_engine::{Args, Result, error};
 use quoris_env::Exit;
 use quoris_gateway::{Outcome, node_error};
@@ -53,7 +53,8 @@ const SHUTDOWN: NodeCommand = NodeCommand::new(
                 .or(Flags::STALE)
                 .or(Flags::NO_MULTI)
                 .or(Flags::ALLOW_BUSY),
-        ),
+        )
+        .traits(Traits::ANSWERS_PEERS),
     shutdown,
 )
 .requirement(Requirement::None);

@@ -1,7 +1,7 @@
 //! Accepts client connections and enforces `maxclients` and protected mode.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,9 +15,11 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::Instant;
 
 use super::serve;
+use super::spread::pass_on;
 use crate::gateway::Gateway;
 use crate::net::socket::{
-    ListenerKind, RelayedPeer, Security, Socket, descriptor, keep_alive, local_address, port_of,
+    ListenerInfo, ListenerKind, RelayedPeer, Security, Socket, descriptor, keep_alive,
+    local_address, port_of,
 };
 use crate::registry::node_error;
 use crate::session::unauthenticated::{CloseHandle, UnauthenticatedGuard};
@@ -29,10 +31,7 @@ pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The accept loop of one bound address.
 pub(crate) struct Acceptor<T: Transport> {
     inner: T::Listener,
-    /// The address with the port that was actually bound.
-    pub(crate) address: SocketAddr,
-    kind: ListenerKind,
-    is_encrypted: bool,
+    pub(crate) info: ListenerInfo,
 }
 
 /// Properties of a connection that are known before its first command.
@@ -48,13 +47,11 @@ struct ConnectionInfo {
 /// Binds an address. Port 0 selects a free port.
 pub(crate) async fn listen<T: Transport>(
     transport: &T,
-    address: IpAddr,
-    port: u16,
-    (kind, is_encrypted): (ListenerKind, bool),
+    mut info: ListenerInfo,
 ) -> io::Result<Acceptor<T>> {
-    let inner = transport.bind(SocketAddr::new(address, port)).await?;
-    let port = port_of(&inner).unwrap_or(port);
-    Ok(Acceptor { inner, address: SocketAddr::new(address, port), kind, is_encrypted })
+    let inner = transport.bind(info.address).await?;
+    info.address.set_port(port_of(&inner).unwrap_or(info.address.port()));
+    Ok(Acceptor { inner, info })
 }
 
 impl<T: Transport> Acceptor<T> {
@@ -65,16 +62,12 @@ impl<T: Transport> Acceptor<T> {
             tokio::select! {
                 accepted = T::accept(&mut self.inner) => match accepted {
                     Ok((stream, peer)) => {
-                        let is_full = count_connection(&gateway);
-                        self.admit(&gateway, (stream, peer), is_full, &mut handshakes);
-                        if evict_unauthenticated(&gateway) || is_full {
-                            // Let the closed connection release its descriptor, and let earlier
-                            // ones authenticate before they become the oldest.
-                            yield_now().await;
+                        if let Some(stream) = pass_on(&gateway, (stream, peer), self.info).await {
+                            admit(&gateway, (stream, peer), self.info, &mut handshakes).await;
                         }
                     }
                     Err(error) => {
-                        tracing::warn!(address = %self.address, %error, "failed to accept a client connection");
+                        tracing::warn!(address = %self.info.address, %error, "failed to accept a client connection");
                         tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 },
@@ -82,60 +75,75 @@ impl<T: Transport> Acceptor<T> {
             }
         }
     }
+}
 
-    /// Rejects an accepted connection, or starts its TLS handshake or its session.
-    fn admit(
-        &self,
-        gateway: &Rc<Gateway>,
-        (stream, peer): (T::Stream, SocketAddr),
-        is_full: bool,
-        handshakes: &mut JoinSet<()>,
-    ) {
-        if is_full && self.is_encrypted {
-            // An error reply would need a TLS handshake first, which is too expensive at the limit.
-            gateway.stats.connections_rejected.update(|count| count + 1);
-            return;
-        }
-        if is_full {
-            return reject(gateway, stream, node_error::MAX_CLIENTS);
-        }
-        keep_alive(&stream, gateway.config.borrow().tcp_keepalive());
-        let info = ConnectionInfo {
-            endpoint: Endpoint {
-                peer,
-                local: local_address(&stream).unwrap_or(self.address),
-                descriptor: descriptor(&stream),
-                is_encrypted: self.is_encrypted,
-            },
-            kind: self.kind,
-            common_name: None,
-            guard: None,
-        };
-        if !self.is_encrypted {
-            return start_session(gateway, stream, info);
-        }
-        let gateway = Rc::clone(gateway);
-        let (abort, registration) = AbortHandle::new_pair();
-        let mut guard =
-            gateway.clients.unauthenticated.register(peer.ip(), CloseHandle::Handshake(abort));
-        handshakes.spawn_local(async move {
-            let charge = |bytes| gateway.clients.unauthenticated.charge(&guard, bytes);
-            let handshake =
-                Abortable::new(gateway.tls.handshake(stream, peer, charge), registration);
-            let Ok(Some((common_name, stream))) = handshake.await else { return };
-            // Other clients may have taken the last slots during the handshake.
-            if gateway.clients.free_slots() == 0 {
-                reject(&gateway, stream, node_error::MAX_CLIENTS);
-            } else {
-                guard.tls_received = Some(stream.received_bytes());
-                start_session(
-                    &gateway,
-                    stream,
-                    ConnectionInfo { common_name, guard: Some(guard), ..info },
-                );
-            }
-        });
+/// Rejects an accepted connection, or starts its TLS handshake or its session.
+pub(super) async fn admit(
+    gateway: &Rc<Gateway>,
+    (stream, peer): (impl Socket + 'static, SocketAddr),
+    listener: ListenerInfo,
+    handshakes: &mut JoinSet<()>,
+) {
+    let is_full = count_connection(gateway);
+    if !is_full {
+        open(gateway, (stream, peer), listener, handshakes);
+    } else if listener.is_encrypted {
+        // An error reply would need a TLS handshake first, which is too expensive at the limit.
+        gateway.stats.connections_rejected.update(|count| count + 1);
+        drop(stream);
+    } else {
+        reject(gateway, stream, node_error::MAX_CLIENTS);
     }
+    if evict_unauthenticated(gateway) || is_full {
+        // Let the closed connection release its descriptor, and let earlier ones authenticate
+        // before they become the oldest.
+        yield_now().await;
+    }
+}
+
+fn open(
+    gateway: &Rc<Gateway>,
+    (stream, peer): (impl Socket + 'static, SocketAddr),
+    listener: ListenerInfo,
+    handshakes: &mut JoinSet<()>,
+) {
+    keep_alive(&stream, gateway.config.borrow().tcp_keepalive());
+    let info = ConnectionInfo {
+        endpoint: Endpoint {
+            peer,
+            local: local_address(&stream).unwrap_or(listener.address),
+            descriptor: descriptor(&stream),
+            is_encrypted: listener.is_encrypted,
+            reports_replica: listener.reports_replica,
+            accepted_by: listener.sibling,
+        },
+        kind: listener.kind,
+        common_name: None,
+        guard: None,
+    };
+    if !listener.is_encrypted {
+        return start_session(gateway, stream, info);
+    }
+    let gateway = Rc::clone(gateway);
+    let (abort, registration) = AbortHandle::new_pair();
+    let mut guard =
+        gateway.clients.unauthenticated.register(peer.ip(), CloseHandle::Handshake(abort));
+    handshakes.spawn_local(async move {
+        let charge = |bytes| gateway.clients.unauthenticated.charge(&guard, bytes);
+        let handshake = Abortable::new(gateway.tls.handshake(stream, peer, charge), registration);
+        let Ok(Some((common_name, stream))) = handshake.await else { return };
+        // Other clients may have taken the last slots during the handshake.
+        if gateway.clients.free_slots() == 0 {
+            reject(&gateway, stream, node_error::MAX_CLIENTS);
+        } else {
+            guard.tls_received = Some(stream.received_bytes());
+            start_session(
+                &gateway,
+                stream,
+                ConnectionInfo { common_name, guard: Some(guard), ..info },
+            );
+        }
+    });
 }
 
 impl Gateway {
@@ -188,7 +196,7 @@ pub(super) fn serve_local(
         return reject(gateway, stream, node_error::MAX_CLIENTS);
     }
     let local = SocketAddr::new(peer.ip(), gateway.ports.get().main());
-    let endpoint = Endpoint { peer, local, descriptor, is_encrypted: false };
+    let endpoint = Endpoint { descriptor, ..Endpoint::without_socket(peer, local) };
     start_session(
         gateway,
         stream,

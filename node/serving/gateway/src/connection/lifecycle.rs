@@ -9,10 +9,11 @@ use quoris_shard_api::UnblockReason;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::{release, sentinel};
+use super::{release, sentinel, spread};
 use crate::forwarding;
 use crate::frontend::flush;
 use crate::gateway::Gateway;
+use crate::net::siblings::Siblings;
 use crate::pubsub::{self, InboundStreams};
 use crate::session::Session;
 
@@ -31,6 +32,11 @@ impl Gateway {
         let ports = self.ports.get();
         if ports.main_standalone() != 0 || ports.has_sentinel() {
             tasks.spawn_local(sentinel::monitor(Rc::clone(self)));
+        }
+        if let Some(siblings) = self.instruments.process().siblings()
+            && ports.main_standalone() != 0
+        {
+            tasks.spawn_local(spread::serve_siblings(Rc::clone(self), siblings));
         }
         forwarding::start_tasks(self, tasks);
     }
@@ -53,6 +59,7 @@ impl Gateway {
     pub fn drain_standalone_port(&self) {
         self.forwarder.borrow_mut().drain();
         sentinel::update(self);
+        self.instruments.process().siblings().inspect(Siblings::withdraw);
         for session in self.clients.list().iter().filter(|it| it.is_standalone()) {
             self.unblock(session, UnblockReason::Disconnected);
         }

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::accept::{has_tcp_port, listen};
 use crate::gateway::Gateway;
-use crate::net::socket::{ListenerKind, Ports};
+use crate::net::socket::{ListenerInfo, ListenerKind, Ports};
 
 /// A client address cannot be bound.
 #[derive(Debug, thiserror::Error)]
@@ -118,19 +118,24 @@ async fn bind_port<T: Transport>(
     (directive, port): (&'static str, u16),
     kind: ListenerKind,
 ) -> Result<Vec<Listener>, ListenError> {
-    let (mut listeners, is_encrypted) = (Vec::new(), directive.ends_with("tls-port"));
-    for (address, is_optional) in addresses.iter().copied() {
-        match listen(transport, address, port, (kind, is_encrypted)).await {
+    let mut listeners = Vec::new();
+    for (ip, is_optional) in addresses.iter().copied() {
+        let address = SocketAddr::new(ip, port);
+        let info = ListenerInfo {
+            address,
+            kind,
+            is_encrypted: directive.ends_with("tls-port"),
+            reports_replica: directive.starts_with("sentinel-replica-"),
+            sibling: None,
+        };
+        match listen(transport, info).await {
             Ok(listener) => listeners.push(Listener {
-                address: listener.address,
+                address: listener.info.address,
                 directive,
                 accept: Box::new(|gateway| Box::pin(listener.run(gateway))),
             }),
             Err(_) if is_optional => {}
-            Err(source) => {
-                let address = SocketAddr::new(address, port);
-                return Err(ListenError { directive, address, source });
-            }
+            Err(source) => return Err(ListenError { directive, address, source }),
         }
     }
     Ok(listeners)

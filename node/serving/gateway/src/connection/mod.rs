@@ -23,6 +23,7 @@ mod lifecycle;
 mod listeners;
 mod release;
 mod sentinel;
+mod spread;
 mod unix_socket;
 
 use std::future::poll_fn;

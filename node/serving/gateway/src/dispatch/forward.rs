@@ -58,7 +58,9 @@ impl Runner<'_> {
             }
             // A script across shards runs on its gateway, which need not be a leader.
             _ if entry.has_role(ScriptRole::Kills)
-                && (self.state.is_running_script || self.gateway.service.has_waiting_script()) =>
+                && (self.state.is_running_script
+                    || self.gateway.service.has_waiting_script()
+                    || self.gateway.sibling_for(entry, self.session).is_some()) =>
             {
                 return None;
             }

@@ -110,7 +110,7 @@ async fn run(gateway: &Gateway, command: wire::Command) -> Result<Vec<u8>> {
         return Ok(output);
     }
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-    let endpoint = Endpoint { peer: address, local: address, descriptor: -1, is_encrypted: false };
+    let endpoint = Endpoint::without_socket(address, address);
     let session = Rc::new(Session::new(0, Box::new(tokio::io::empty()), endpoint, Origin::Peer, 0));
     session.options.protocol.set(Protocol::Resp3);
     let limit = gateway.service.output_bytes_max().min(command.reply_bytes_max as usize);

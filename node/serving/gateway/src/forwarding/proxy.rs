@@ -43,7 +43,7 @@ pub(super) fn create(
 ) -> Rc<Session> {
     let local = SocketAddr::from((Ipv4Addr::UNSPECIFIED, gateway.ports.get().main()));
     let peer = settings.address.parse().unwrap_or(local);
-    let endpoint = Endpoint { peer, local, descriptor: -1, is_encrypted: false };
+    let endpoint = Endpoint::without_socket(peer, local);
     let state = RefCell::new(leader::Proxy::new(client));
     let gateway_id = stream.borrow().node();
     let origin = Origin::Proxy(Box::new(Proxy { gateway_id, stream: Rc::clone(stream), state }));

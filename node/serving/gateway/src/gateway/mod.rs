@@ -16,7 +16,7 @@ use futures::future::LocalBoxFuture;
 use quoris_cluster::{Cluster, GatewayConditions, Route, Verdict};
 use quoris_config::{Config, MaxMemoryPolicy};
 use quoris_engine::scripting::ScriptHooks;
-use quoris_engine::spec::Traits;
+use quoris_engine::spec::{ScriptRole, Traits};
 use quoris_engine::{Args, CommandError, ReadParams, Result};
 use quoris_env::Clock;
 use quoris_forwarding::gateway::Forwarder;
@@ -24,6 +24,7 @@ use quoris_forwarding::leader;
 use quoris_proto::forwarding::Publication;
 use quoris_resp::{Limits, Writer};
 use quoris_shard_api::{CommandInfo, ShardService, UnblockReason};
+use quoris_topology::NodeId;
 use quoris_types::LogIndex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -43,7 +44,7 @@ use crate::pubsub::notifications::Notifications;
 use crate::pubsub::tracking::{Redirects, Tracking};
 use crate::pubsub::{Hub, PubSub};
 use crate::registry::node_error;
-use crate::registry::{CommandEntry, Registry, RenameError, RenamedCommands};
+use crate::registry::{CommandEntry, Registry, RenameError, RenamedCommands, Scope};
 use crate::routing::cross_slot::CrossSlotStats;
 use crate::routing::min_replicas::MinReplicas;
 use crate::routing::{KeySlots, Routes, Routing};
@@ -542,6 +543,21 @@ impl Gateway {
             is_draining: self.forwarder.borrow().is_draining(),
             disconnected_for: self.forwarder.borrow().disconnected_for(Instant::now()),
         })
+    }
+
+    /// Returns the other node of the process that must run a command of a standalone client: the
+    /// node to which the client has connected, or the one whose script the client wants to kill.
+    pub fn sibling_for(&self, entry: &CommandEntry, session: &Session) -> Option<NodeId> {
+        if !entry.has_trait(Traits::ANSWERS_PEERS) || session.in_exec.get() {
+            None
+        } else if matches!(entry.scope, Scope::Process) {
+            session.endpoint.accepted_by
+        } else if entry.has_role(ScriptRole::Kills) && session.is_standalone() {
+            let siblings = self.instruments.process().siblings()?;
+            siblings.with_slow_script().filter(|_| self.service.running_script().is_none())
+        } else {
+            None
+        }
     }
 
     /// Whether a client may have timed out on a request that started at `start` and completes now.

@@ -7,6 +7,7 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use quoris_config::Config;
+use quoris_topology::NodeId;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -85,6 +86,19 @@ pub(crate) enum ListenerKind {
     Cluster,
     Standalone,
     Sentinel,
+}
+
+/// The listener that has accepted a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ListenerInfo {
+    /// The address with the port that was actually bound.
+    pub address: SocketAddr,
+    pub kind: ListenerKind,
+    pub is_encrypted: bool,
+    /// It is `sentinel-replica-port` or its TLS port.
+    pub reports_replica: bool,
+    /// The node that owns the listener, if that is another one of the process.
+    pub sibling: Option<NodeId>,
 }
 
 impl Ports {

@@ -144,6 +144,23 @@ pub struct Endpoint {
     pub descriptor: i32,
     /// The connection uses TLS.
     pub is_encrypted: bool,
+    /// The client has connected to `sentinel-replica-port`.
+    pub reports_replica: bool,
+    /// The node to which the client has connected, if that has passed the connection to this one.
+    pub accepted_by: Option<quoris_topology::NodeId>,
+}
+
+impl Endpoint {
+    pub(crate) fn without_socket(peer: SocketAddr, local: SocketAddr) -> Self {
+        Endpoint {
+            peer,
+            local,
+            descriptor: -1,
+            is_encrypted: false,
+            reports_replica: false,
+            accepted_by: None,
+        }
+    }
 }
 
 /// How a client reaches this node.

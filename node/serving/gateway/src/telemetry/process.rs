@@ -8,6 +8,7 @@ use std::time::Duration;
 use quoris_cluster::{AttributedMemory, ProcessMemory};
 use quoris_config::LogLevel;
 
+use crate::net::siblings::Siblings;
 use crate::telemetry::trace::Trace;
 
 /// Memory usage in bytes.
@@ -119,6 +120,16 @@ pub trait Process {
     /// How many unauthenticated connections a node may hold beyond `maxclients`.
     fn unauthenticated_reserve(&self) -> usize {
         UNAUTHENTICATED_RESERVE
+    }
+
+    /// Returns `None` if the node is alone in the process.
+    fn siblings(&self) -> Option<Siblings> {
+        None
+    }
+
+    /// How many sockets from its siblings may wait for the node. At least 1.
+    fn handoff_queue_len(&self) -> usize {
+        1
     }
 
     fn set_log_level(&self, _level: LogLevel) {}

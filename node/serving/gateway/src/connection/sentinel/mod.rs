@@ -103,10 +103,9 @@ fn master(gateway: &Gateway) -> Option<Instance> {
 impl Gateway {
     /// For a client of `sentinel-replica-port`, returns the host and port of the master.
     pub fn reported_master(&self, session: &Session) -> Option<(String, u16)> {
-        let (ports, endpoint) = (self.ports.get(), &session.endpoint);
-        let port = session.standalone().map(|_| endpoint.local.port()).filter(|it| *it != 0)?;
+        let endpoint = &session.endpoint;
         let address = || master(self).map(|it| it.address(it.status.standalone, endpoint));
-        [ports.replica, ports.replica_tls].contains(&port).then(|| address().unwrap_or_default())
+        endpoint.reports_replica.then(|| address().unwrap_or_default())
     }
 }
 

@@ -6,7 +6,7 @@ use crate::command::context::{ReadCx, ScriptCx, WriteCx};
 use crate::command::functions::{Change, Library, Manifest, ManifestBuilder};
 use crate::command::growth::MemoryGrowth;
 use crate::command::spec::{
-    Categories, DataScope, Flags, Group, ScriptRole, Spec, one_of, string, token,
+    Categories, DataScope, Flags, Group, ScriptRole, Spec, Traits, one_of, string, token,
 };
 use crate::command::{Args, Command, Propagation, Run};
 use crate::commands::scripts::script::kill;
@@ -78,6 +78,7 @@ const KILL: Command = Command {
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .scope(DataScope::Node)
+        .traits(Traits::ANSWERS_PEERS)
         .script_role(ScriptRole::Kills),
     run: Run::Read(kill),
 };

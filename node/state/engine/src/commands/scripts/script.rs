@@ -13,7 +13,7 @@ use crate::command::context::{ReadCx, ScriptCx, WriteCx};
 use crate::command::growth::MemoryGrowth;
 use crate::command::scripting::{Script, Sha};
 use crate::command::spec::{
-    DataScope, Flags, Group, ScriptRole, ShardMerge, Spec, one_of, string, token,
+    DataScope, Flags, Group, ScriptRole, ShardMerge, Spec, Traits, one_of, string, token,
 };
 use crate::command::{Args, Command, Run};
 use crate::command::{Propagation, options};
@@ -88,6 +88,7 @@ const KILL: Command = Command {
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .scope(DataScope::Node)
+        .traits(Traits::ANSWERS_PEERS)
         .script_role(ScriptRole::Kills),
     run: Run::Read(kill),
 };
