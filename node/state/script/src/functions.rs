@@ -1,12 +1,12 @@
 //! Converts the functions that a library registered from Lua tables, as built by `prelude.lua`, to
 //! the engine's type.
 
-use mlua::{Lua, MultiValue};
+use std::ffi::CStr;
+
 use quoris_engine::scripting::{RegisteredFunction, ScriptFlags};
 
-use crate::api::string_arg;
-use crate::libraries::{NativeResult, single_result};
 use crate::meter::{AbortReason, Meter};
+use crate::native::{Library, NativeFn};
 use crate::stack::{Field, Table, Value};
 
 /// Returns the functions in the result of the prelude's `load_library`.
@@ -47,8 +47,12 @@ fn as_table<'v, 's>(value: &'v Value<'s>) -> &'v Table<'s> {
     table
 }
 
-/// Tells the prelude whether its argument is the name of a flag.
-pub(crate) fn is_flag(_: &Lua, _: &Meter, args: &MultiValue) -> NativeResult {
-    let flag = ScriptFlags::by_name(&string_arg(args, 0, "is_flag")?);
-    Ok(single_result(mlua::Value::Boolean(flag.is_some())))
+/// `is_flag` tells the prelude whether its argument is the name of a flag.
+#[derive(Default)]
+pub(crate) struct PreludeHelpers;
+
+impl Library for PreludeHelpers {
+    const FUNCTIONS: &[(&CStr, NativeFn<Self>)] = &[(c"is_flag", |_, call, results| {
+        results.boolean(ScriptFlags::by_name(&call.string(0, "is_flag")?).is_some())
+    })];
 }

@@ -13,8 +13,9 @@ use quoris_resp::Writer;
 
 use crate::error::ScriptError;
 use crate::fiber::FiberControl;
-use crate::invoke::{Invoker, RegistryRef};
+use crate::invoke::{Invoker, RegistryRef, intern_fields};
 use crate::meter::Meter;
+use crate::native::Natives;
 use crate::redis_call::CommandBridge;
 use crate::replies::write_reply;
 use crate::vm::{PRELUDE_NAME, Vm};
@@ -45,6 +46,7 @@ struct Library {
 pub(crate) struct Interpreter {
     invoker: Invoker,
     bridge: CommandBridge,
+    natives: Rc<Natives>,
     meter: Rc<Meter>,
     scripts: BTreeMap<Sha, RegistryRef>,
     /// By the address of the source. A library that is loaded again has a new address.
@@ -62,15 +64,18 @@ impl Interpreter {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
         lua.set_named_registry_value("unprotected messages", UNPROTECTED_MESSAGES)?;
         let meter = Rc::new(Meter::new(Vm::new(&lua)?, control));
-        let host = host_table(&lua, &meter)?;
+        let fields = intern_fields(&lua)?;
+        let natives = Natives::new(Rc::clone(&meter), fields);
+        let host = host_table(&lua, &natives)?;
         let bridge = CommandBridge::new();
         bridge.install(&lua, &host.raw_get("redis")?)?;
         let (error_handler, load_library) = lua.load(PRELUDE).set_name(PRELUDE_NAME).call(host)?;
-        let invoker = Invoker::new(lua, &meter, error_handler, load_library)?;
+        let invoker = Invoker::new(lua, &meter, error_handler, load_library, fields)?;
         Ok(Interpreter {
             settled_bytes: invoker.memory_bytes(),
             invoker,
             bridge,
+            natives,
             meter,
             scripts: BTreeMap::new(),
             libraries: BTreeMap::new(),
@@ -186,6 +191,7 @@ impl Interpreter {
     /// This must be called after every script. A script's memory limit counts from the usage at its
     /// start, so garbage that is left behind would raise the limit of the next one.
     pub(crate) fn collect_if_needed(&mut self) -> bool {
+        self.natives.release_large_buffer();
         let garbage_bytes_max = self.settled_bytes.min(self.meter.limits().memory_bytes / 4);
         let threshold = self.settled_bytes + garbage_bytes_max.max(GARBAGE_BYTES_MIN);
         if self.memory_bytes() <= threshold && !self.has_released_code {
@@ -205,13 +211,12 @@ impl Interpreter {
 }
 
 /// Builds the table of host functions that is passed to the prelude.
-fn host_table(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
-    let host = lua.create_table()?;
+fn host_table(lua: &Lua, natives: &Rc<Natives>) -> mlua::Result<Table> {
+    let host = natives.create::<functions::PreludeHelpers>(lua)?;
     builtins::install(lua, &host)?;
-    host.raw_set("is_flag", libraries::function(lua, meter, functions::is_flag)?)?;
-    host.raw_set("math", math::functions(lua, meter)?)?;
-    host.raw_set("redis", api::redis_table(lua, meter)?)?;
-    host.raw_set("os", api::os_table(lua, meter)?)?;
-    host.raw_set("libraries", libraries::create_all(lua, meter)?)?;
+    host.raw_set("math", natives.create::<math::Random>(lua)?)?;
+    host.raw_set("redis", natives.create::<api::Redis>(lua)?)?;
+    host.raw_set("os", natives.create::<api::Os>(lua)?)?;
+    host.raw_set("libraries", libraries::create_all(lua, natives)?)?;
     Ok(host)
 }

@@ -88,11 +88,8 @@ impl Invoker {
         meter: &Rc<Meter>,
         error_handler: Function,
         load_library: Function,
+        fields: FieldRefs,
     ) -> Result<Self> {
-        let mut fields = FieldRefs::default();
-        for (reference, name) in fields.iter_mut().zip(FIELD_NAMES) {
-            *reference = store(&lua, name)?.0;
-        }
         let invoker = Invoker {
             meter: Rc::clone(meter),
             state: meter.vm().state(),
@@ -252,6 +249,14 @@ impl Invoker {
             }
         }
     }
+}
+
+pub(crate) fn intern_fields(lua: &Lua) -> Result<FieldRefs> {
+    let mut fields = FieldRefs::default();
+    for (reference, name) in fields.iter_mut().zip(FIELD_NAMES) {
+        *reference = store(lua, name)?.0;
+    }
+    Ok(fields)
 }
 
 fn store(lua: &Lua, value: impl IntoLua) -> Result<RegistryRef> {

@@ -50,7 +50,6 @@
 //! ```
 
 mod api;
-mod buffer;
 mod builtins;
 mod error;
 mod fiber;
@@ -61,6 +60,7 @@ mod invoke;
 mod libraries;
 mod math;
 mod meter;
+mod native;
 mod number;
 mod redis_call;
 mod replies;

@@ -1,39 +1,42 @@
 //! `math.random` and `math.randomseed` with the generator that Redis uses, `lrand48`. Each script
 //! starts with its own seed.
 
-use std::rc::Rc;
+use std::ffi::CStr;
 
-use mlua::{Lua, MultiValue, Result, Table, Value};
-
-use crate::api::{bad_argument, integer_arg};
-use crate::libraries::{NativeResult, library, single_result};
-use crate::meter::Meter;
+use crate::native::{Call, Library, NativeFn, NativeResult, Results, bad_argument};
 
 const STATE_MASK: u64 = (1 << 48) - 1;
 
-pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
-    library(lua, meter, &[("random", random), ("randomseed", randomseed)])
+#[derive(Default)]
+pub(crate) struct Random;
+
+impl Library for Random {
+    const FUNCTIONS: &[(&CStr, NativeFn<Self>)] = &[
+        (c"random", |_, call, results| random(call, results)),
+        (c"randomseed", |_, call, _| randomseed(call)),
+    ];
 }
 
-fn randomseed(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let seed = integer_arg(args, 0, "randomseed")? as u32;
-    meter.random_state.set(u64::from(seed) << 16 | 0x330e);
-    Ok(MultiValue::new())
+fn randomseed(call: &Call<'_>) -> NativeResult {
+    let seed = call.integer(0, "randomseed")? as u32;
+    call.meter().random_state.set(u64::from(seed) << 16 | 0x330e);
+    Ok(())
 }
 
-fn random(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
+fn random(call: &Call<'_>, results: &mut Results<'_>) -> NativeResult {
+    let meter = call.meter();
     let state = meter.random_state.get().wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & STATE_MASK;
     meter.random_state.set(state);
     let fraction = f64::from((state >> 17) as u32 % i32::MAX as u32) / f64::from(i32::MAX);
-    let (lower, upper) = match args.len() {
-        0 => return Ok(single_result(Value::Number(fraction))),
-        1 => (1, integer_arg(args, 0, "random")?),
-        2 => (integer_arg(args, 0, "random")?, integer_arg(args, 1, "random")?),
+    let (lower, upper) = match call.len() {
+        0 => return results.number(fraction),
+        1 => (1, call.integer(0, "random")?),
+        2 => (call.integer(0, "random")?, call.integer(1, "random")?),
         _ => return Err("wrong number of arguments".into()),
     };
     if lower > upper {
-        return Err(bad_argument(args.len(), "random", "interval is empty").into());
+        return Err(bad_argument(call.len(), "random", "interval is empty"));
     }
     let count = upper.wrapping_sub(lower).wrapping_add(1) as f64;
-    Ok(single_result(Value::Number((fraction * count).floor() + lower as f64)))
+    results.number((fraction * count).floor() + lower as f64)
 }

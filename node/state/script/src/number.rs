@@ -9,6 +9,17 @@ pub(crate) fn format_general(value: f64, precision: usize) -> String {
         return if value < 0.0 { "-inf".into() } else { "inf".into() };
     }
     let precision = precision.max(1);
+    // Up to 15 digits survive a conversion to a double, so shorter digits that identify the value
+    // are also its rounded ones. They are much faster to find.
+    if precision <= 15 && (1e-4..1e15).contains(&value.abs()) {
+        let is_integer = value == (value as i64) as f64;
+        let shortest = if is_integer { (value as i64).to_string() } else { value.to_string() };
+        let digits =
+            shortest.trim_start_matches(['-', '0', '.']).bytes().filter(u8::is_ascii_digit);
+        if digits.count() <= precision {
+            return shortest;
+        }
+    }
     let scientific = format!("{value:.*e}", precision - 1);
     let (digits, exponent) = scientific.split_once('e').expect("scientific format has an exponent");
     let exponent: i32 = exponent.parse().expect("the exponent is an integer");
@@ -49,6 +60,11 @@ mod tests {
             (1e-5, 17, "1.0000000000000001e-05"),
             (1e-5, 14, "1e-05"),
             (0.0001, 14, "0.0001"),
+            (-120.0, 2, "-1.2e+02"),
+            (-120.0, 3, "-120"),
+            (0.012_34, 3, "0.0123"),
+            (0.012_34, 4, "0.01234"),
+            (0.1 + 0.2, 14, "0.3"),
             (1e300, 14, "1e+300"),
             (99_999_999_999_999.9, 14, "1e+14"),
             (f64::INFINITY, 14, "inf"),

@@ -131,16 +131,17 @@ local function parse_definition(...)
   return {function_name = name, callback = callback, flags = {}}
 end
 
+local loading_api_names = {
+  "log", "LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING", "REDIS_VERSION",
+  "REDIS_VERSION_NUM",
+}
+
 -- Runs the top-level code of a library, which sees only a reduced `redis` table. Returns a table
 -- that lists the definitions of its functions and also maps each name to its callback.
 local function load_library(chunk)
   local functions, is_registered, is_loading = {}, {}, true
   local api = {}
-  for name in ([[
-    log LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING REDIS_VERSION REDIS_VERSION_NUM
-  ]]):gmatch("%S+") do
-    api[name] = redis[name]
-  end
+  for _, name in ipairs(loading_api_names) do api[name] = redis[name] end
 
   api.register_function = host.wrap(function(...)
     if not is_loading then

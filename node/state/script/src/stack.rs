@@ -1,4 +1,5 @@
-//! A read-only view of the result of a script, directly on the Lua stack.
+//! A read-only view of values on the Lua stack: the result of a script, or the arguments of a native
+//! function.
 //!
 //! `mlua` makes a protected call for every table access, which costs more than a short script.
 //! Nothing here raises a Lua error or collects garbage, so no protection is needed and a string
@@ -22,6 +23,8 @@ pub(crate) enum Field {
     Format,
     FunctionName,
     IgnoreErrorStatsUpdate,
+    /// In a metatable: `cjson` encodes the table as an array.
+    IsJsonArray,
     Line,
     Map,
     Ok,
@@ -32,7 +35,7 @@ pub(crate) enum Field {
 }
 
 /// The name of each [`Field`], in the same order.
-pub(crate) const FIELD_NAMES: [&CStr; 15] = [
+pub(crate) const FIELD_NAMES: [&CStr; 16] = [
     c"big_number",
     c"description",
     c"double",
@@ -41,6 +44,7 @@ pub(crate) const FIELD_NAMES: [&CStr; 15] = [
     c"format",
     c"function_name",
     c"ignore_error_stats_update",
+    c"__is_cjson_array",
     c"line",
     c"map",
     c"ok",
@@ -59,8 +63,10 @@ pub(crate) enum Value<'s> {
     Number(f64),
     String(&'s [u8]),
     Table(Table<'s>),
-    /// A function, coroutine or userdata.
-    Other,
+    /// The null pointer, which is `cjson.null`.
+    Null,
+    /// The type name of a function, coroutine or userdata.
+    Other(&'static str),
 }
 
 impl<'s> Value<'s> {
@@ -69,6 +75,7 @@ impl<'s> Value<'s> {
     /// # Safety
     /// The value must stay at `index` while the result is used, and no Lua code or collection may
     /// run during `'s`. `fields` must belong to `state`.
+    #[inline]
     pub(crate) unsafe fn at(state: *mut lua_State, index: c_int, fields: &'s FieldRefs) -> Self {
         // SAFETY: the caller guarantees the index. Each conversion matches the type, so none of
         // them allocates.
@@ -83,13 +90,35 @@ impl<'s> Value<'s> {
                     Value::String(std::slice::from_raw_parts(bytes.cast(), len))
                 }
                 ffi::LUA_TTABLE => Value::Table(Table { state, index, fields }),
-                _ => Value::Other,
+                ffi::LUA_TLIGHTUSERDATA if ffi::lua_touserdata(state, index).is_null() => {
+                    Value::Null
+                }
+                ffi::LUA_TFUNCTION => Value::Other("function"),
+                ffi::LUA_TTHREAD => Value::Other("thread"),
+                _ => Value::Other("userdata"),
             }
+        }
+    }
+
+    pub(crate) fn type_name(&self) -> &'static str {
+        match self {
+            Value::Nil => "nil",
+            Value::Boolean(_) => "boolean",
+            Value::Number(_) => "number",
+            Value::String(_) => "string",
+            Value::Table(_) => "table",
+            Value::Null => "userdata",
+            Value::Other(name) => name,
         }
     }
 
     pub(crate) fn as_string(&self) -> Option<&'s [u8]> {
         if let Value::String(text) = self { Some(text) } else { None }
+    }
+
+    /// Returns the value if it is a positive integer, and thus a valid array index.
+    pub(crate) fn as_index(&self) -> Option<f64> {
+        self.as_number().filter(|number| *number >= 1.0 && number.floor() == *number)
     }
 
     pub(crate) fn as_number(&self) -> Option<f64> {
@@ -112,6 +141,38 @@ impl<'s> Table<'s> {
             self.reserve();
             ffi::lua_rawgeti_(self.state, ffi::LUA_REGISTRYINDEX, self.fields[field as usize]);
             ffi::lua_rawget_(self.state, self.index);
+            self.pop(read)
+        }
+    }
+
+    /// Whether the table has a metatable in which `field` is true.
+    pub(crate) fn has_metafield(&self, field: Field) -> bool {
+        self.reserve();
+        // SAFETY: the table is at `index`, and space for two more values is reserved.
+        unsafe {
+            if ffi::lua_getmetatable(self.state, self.index) == 0 {
+                return false;
+            }
+            ffi::lua_rawgeti_(self.state, ffi::LUA_REGISTRYINDEX, self.fields[field as usize]);
+            ffi::lua_rawget_(self.state, -2);
+            let is_true = ffi::lua_toboolean(self.state, -1) != 0;
+            ffi::lua_pop(self.state, 2);
+            is_true
+        }
+    }
+
+    /// The result of `#`.
+    pub(crate) fn len(&self) -> usize {
+        // SAFETY: the table is at `index`.
+        unsafe { ffi::lua_objlen(self.state, self.index) }
+    }
+
+    /// Reads the element at the 1-based `index`. Lua has no array part beyond `c_int::MAX`.
+    pub(crate) fn element<T>(&self, index: usize, read: impl FnOnce(&Value<'s>) -> T) -> T {
+        self.reserve();
+        // SAFETY: the table is at `self.index`, and space for one more value is reserved.
+        unsafe {
+            ffi::lua_rawgeti_(self.state, self.index, index.try_into().unwrap_or(0));
             self.pop(read)
         }
     }

@@ -10,18 +10,9 @@
 use std::ffi::{CStr, c_int};
 
 use mlua::ffi::{self, lua_State};
-use mlua::{Lua, Result, Value};
 
-/// Returns the error table `{err = text}`, marked so that it is not counted again in the error
+/// Pushes the error table `{err = text}`, marked so that it is not counted again in the error
 /// statistics.
-pub(crate) fn error_table(lua: &Lua, text: &[u8]) -> Result<Value> {
-    let table = lua.create_table_with_capacity(0, 2)?;
-    table.raw_set("err", Value::String(lua.create_string(text)?))?;
-    table.raw_set("ignore_error_stats_update", true)?;
-    Ok(Value::Table(table))
-}
-
-/// Pushes the same table as [`error_table`].
 ///
 /// # Safety
 /// The state must be valid. The function may raise a Lua error, so no frame between it and Lua may

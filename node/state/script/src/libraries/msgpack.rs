@@ -2,73 +2,78 @@
 //!
 //! Source: <https://github.com/antirez/lua-cmsgpack>.
 
-use mlua::{Lua, MultiValue, Table, Value};
+use std::ffi::CStr;
 
-use super::{
-    NativeError, NativeFn, NativeResult, Results, STACK_SLOTS, VALUE_STEPS, as_number,
-    single_result,
-};
-use crate::api::{integer_arg, string_arg};
-use crate::buffer::Buffer;
 use crate::meter::Meter;
+use crate::native::{
+    Call, Library, NativeFn, NativeResult, Results, STACK_SLOTS, StringBuilder, VALUE_STEPS,
+};
+use crate::stack::{Table, Value};
 
-pub(super) const FUNCTIONS: &[(&str, NativeFn)] = &[
-    ("pack", pack),
-    ("unpack", |lua, meter, args| unpack(lua, meter, &string_arg(args, 0, "unpack")?, 0, 0)),
-    ("unpack_limit", unpack_limit),
-    ("unpack_one", unpack_one),
-];
+#[derive(Default)]
+pub(super) struct MessagePack;
+
+impl Library for MessagePack {
+    const FUNCTIONS: &[(&CStr, NativeFn<Self>)] = &[
+        (c"pack", |_, call, results| results.build_string(|out| pack(call, out))),
+        (c"unpack", |_, call, results| unpack(call, results, "unpack", 0, 0)),
+        (c"unpack_limit", |_, call, results| {
+            let limit = call.integer(1, "unpack_limit")?;
+            unpack(call, results, "unpack_limit", limit, optional_integer(call, 2, "unpack_limit")?)
+        }),
+        (c"unpack_one", |_, call, results| {
+            unpack(call, results, "unpack_one", 1, optional_integer(call, 1, "unpack_one")?)
+        }),
+    ];
+    const CONSTANTS: &[(&CStr, Value<'static>)] = &[
+        (c"_NAME", Value::String(b"cmsgpack")),
+        (c"_VERSION", Value::String(b"lua-cmsgpack 0.4.0")),
+        (c"_COPYRIGHT", Value::String(b"Copyright (C) 2012, Salvatore Sanfilippo")),
+        (c"_DESCRIPTION", Value::String(b"MessagePack C implementation for Lua")),
+    ];
+}
 
 /// `pack` encodes tables that are nested deeper than this as nil.
 const PACK_DEPTH_MAX: usize = 16;
 /// `unpack` rejects data that is nested deeper than this.
 const UNPACK_DEPTH_MAX: usize = 1000;
 
-pub(super) fn add_constants(table: Table) -> mlua::Result<Table> {
-    table.raw_set("_NAME", "cmsgpack")?;
-    table.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
-    table.raw_set("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo")?;
-    table.raw_set("_DESCRIPTION", "MessagePack C implementation for Lua")?;
-    Ok(table)
-}
-
-fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    if args.is_empty() {
+fn pack(call: &Call<'_>, out: &mut StringBuilder<'_, '_>) -> NativeResult {
+    if call.len() == 0 {
         return Err("bad argument #0 to 'pack' (MessagePack pack needs input.)".into());
     }
-    let mut out = Buffer::new(meter);
-    for value in args {
-        encode(meter, value, 0, &mut out)?;
-    }
-    Ok(single_result(out.into_value(lua)?))
+    (0..call.len()).filter_map(|index| call.arg(index)).try_for_each(|it| encode(call, &it, 0, out))
 }
 
-fn encode(meter: &Meter, value: &Value, depth: usize, out: &mut Buffer) -> NativeResult<()> {
+fn encode(
+    call: &Call<'_>,
+    value: &Value<'_>,
+    depth: usize,
+    out: &mut StringBuilder<'_, '_>,
+) -> NativeResult {
     // Charge every value, because a table that is referenced many times is encoded each time.
-    meter.charge(VALUE_STEPS)?;
+    call.meter().charge(VALUE_STEPS)?;
     match value {
         Value::String(bytes) => {
-            let bytes = bytes.as_bytes();
             write_header(out, bytes.len(), Some((0xa0, 31)), Some(0xd9), 0xda)?;
-            out.append(&bytes)?;
+            out.append(bytes)
         }
-        Value::Boolean(boolean) => out.append(&[if *boolean { 0xc3 } else { 0xc2 }])?,
-        _ if let Some(number) = as_number(value) => encode_number(number, out)?,
-        Value::Table(table) if depth < PACK_DEPTH_MAX => encode_table(meter, table, depth, out)?,
-        _ => out.append(&[0xc0])?,
+        Value::Boolean(boolean) => out.append(&[if *boolean { 0xc3 } else { 0xc2 }]),
+        Value::Number(number) => encode_number(*number, out),
+        Value::Table(table) if depth < PACK_DEPTH_MAX => encode_table(call, table, depth + 1, out),
+        _ => out.append(&[0xc0]),
     }
-    Ok(())
 }
 
 /// Appends the shortest header for `len`. The length goes into the type byte (`fix`), or into one
 /// byte (`tag8`), two bytes (`tag16`) or four bytes (`tag16 + 1`) after it.
 fn write_header(
-    out: &mut Buffer,
+    out: &mut StringBuilder<'_, '_>,
     len: usize,
     fix: Option<(u8, usize)>,
     tag8: Option<u8>,
     tag16: u8,
-) -> NativeResult<()> {
+) -> NativeResult {
     match (fix, tag8) {
         (Some((base, max)), _) if len <= max => out.append(&[base | len as u8]),
         (_, Some(kind)) if len <= 0xff => out.append(&[kind, len as u8]),
@@ -77,7 +82,7 @@ fn write_header(
     }
 }
 
-fn encode_number(number: f64, out: &mut Buffer) -> NativeResult<()> {
+fn encode_number(number: f64, out: &mut StringBuilder<'_, '_>) -> NativeResult {
     let integer = number as i64;
     if integer as f64 != number || integer == i64::MAX {
         let single = number as f32;
@@ -100,84 +105,80 @@ fn encode_number(number: f64, out: &mut Buffer) -> NativeResult<()> {
     }
 }
 
-fn write_tagged(out: &mut Buffer, kind: u8, bytes: &[u8]) -> NativeResult<()> {
+fn write_tagged(out: &mut StringBuilder<'_, '_>, kind: u8, bytes: &[u8]) -> NativeResult {
     out.append(&[kind])?;
     out.append(bytes)
 }
 
 /// Encodes a table as an array if its keys are exactly `1..=n`, and otherwise as a map.
-fn encode_table(meter: &Meter, table: &Table, depth: usize, out: &mut Buffer) -> NativeResult<()> {
-    let (mut len, mut largest, mut is_array) = (0_usize, 0.0_f64, true);
-    for pair in table.pairs::<Value, Value>() {
-        let (key, _) = pair?;
-        len += 1;
-        match as_number(&key) {
-            Some(key) if key > 0.0 && key == key.floor() => largest = largest.max(key),
-            _ => is_array = false,
+fn encode_table(
+    call: &Call<'_>,
+    table: &Table<'_>,
+    depth: usize,
+    out: &mut StringBuilder<'_, '_>,
+) -> NativeResult {
+    call.enter_table(depth)?;
+    let (mut largest, mut is_array) = (0.0_f64, true);
+    let len = table.for_each_pair(|key, _| {
+        match key.as_index() {
+            Some(key) => largest = largest.max(key),
+            None => is_array = false,
         }
-        meter.charge(VALUE_STEPS)?;
-    }
+        call.meter().charge(VALUE_STEPS)
+    })?;
     if is_array && largest == len as f64 {
         write_header(out, len, Some((0x90, 15)), None, 0xdc)?;
-        for index in 1..=len {
-            encode(meter, &table.raw_get(index)?, depth + 1, out)?;
-        }
-        return Ok(());
+        return table.for_each_element(|value| encode(call, value, depth, out)).map(drop);
     }
     write_header(out, len, Some((0x80, 15)), None, 0xde)?;
-    for pair in table.pairs::<Value, Value>() {
-        let (key, value) = pair?;
-        encode(meter, &key, depth + 1, out)?;
-        encode(meter, &value, depth + 1, out)?;
-    }
+    table.for_each_pair(|key, value| {
+        encode(call, key, depth, out)?;
+        encode(call, value, depth, out)
+    })?;
     Ok(())
 }
 
-fn unpack_one(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let offset = optional_integer(args, 1, "unpack_one")?;
-    unpack(lua, meter, &string_arg(args, 0, "unpack_one")?, 1, offset)
-}
-
-fn unpack_limit(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let limit = integer_arg(args, 1, "unpack_limit")?;
-    let offset = optional_integer(args, 2, "unpack_limit")?;
-    unpack(lua, meter, &string_arg(args, 0, "unpack_limit")?, limit, offset)
-}
-
-fn optional_integer(args: &MultiValue, index: usize, function: &str) -> NativeResult<i64> {
-    let is_present = args.get(index).is_some_and(|value| !value.is_nil());
-    Ok(if is_present { integer_arg(args, index, function)? } else { 0 })
+fn optional_integer(call: &Call<'_>, index: usize, function: &str) -> NativeResult<i64> {
+    if call.has(index) { call.integer(index, function) } else { Ok(0) }
 }
 
 /// Decodes up to `limit` values starting at `offset`, preceded by the next offset (-1 at the end of
 /// the input). If both are zero, decodes all values and returns no offset.
-fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> NativeResult {
+fn unpack(
+    call: &Call<'_>,
+    results: &mut Results<'_>,
+    function: &str,
+    limit: i64,
+    offset: i64,
+) -> NativeResult {
+    let bytes = call.string(0, function)?;
     let len = bytes.len();
     if offset < 0 || limit < 0 {
         let text = format!("Invalid request to unpack with offset of {offset} and limit of {len}.");
         return Err(text.into());
     }
     let decodes_all = limit == 0 && offset == 0;
-    let Some(mut rest) = bytes.get(offset as usize..) else {
+    let Some(rest) = bytes.get(offset as usize..) else {
         return Err(format!("Start offset {offset} greater than input length {len}.").into());
     };
     let limit = if decodes_all { usize::MAX } else { limit as usize };
-    let mut results = Results::default();
     if !decodes_all {
-        results.push(lua, Value::Nil)?;
+        results.number(-1.0)?;
     }
-    while !rest.is_empty() && results.len() - usize::from(!decodes_all) < limit {
+    let (mut decoder, mut count) = (Decoder { rest, meter: call.meter(), results }, 0);
+    while !decoder.rest.is_empty() && count < limit {
         // The input takes one slot.
-        if results.len() + 1 == STACK_SLOTS {
+        if count + usize::from(!decodes_all) + 1 == STACK_SLOTS {
             return Err(TOO_MANY_RESULTS.into());
         }
-        results.push(lua, decode(lua, meter, &mut rest, 0)?)?;
+        decoder.value(0)?;
+        count += 1;
     }
-    if !decodes_all {
-        let next = if rest.is_empty() { -1.0 } else { (len - rest.len()) as f64 };
-        results.replace_first(Value::Number(next))?;
+    let remaining = decoder.rest.len();
+    if remaining > 0 {
+        results.replace_first_number((len - remaining) as f64);
     }
-    results.finish()
+    Ok(())
 }
 
 const MISSING_BYTES: &str = "Missing bytes in input.";
@@ -186,92 +187,94 @@ const TOO_MANY_RESULTS: &str =
 const TOO_DEEP: &str = "stack overflow (in function mp_decode_to_lua_array)";
 const BAD_FORMAT: &str = "Bad data format in input.";
 
-fn take<'a>(rest: &mut &'a [u8], len: usize) -> NativeResult<&'a [u8]> {
-    Ok(rest.split_off(..len).ok_or(MISSING_BYTES)?)
+const NIL: u8 = 0xc0;
+
+struct Decoder<'d, 'r> {
+    rest: &'d [u8],
+    meter: &'d Meter,
+    results: &'d mut Results<'r>,
 }
 
-fn take_fixed<const N: usize>(rest: &mut &[u8]) -> NativeResult<[u8; N]> {
-    Ok(take(rest, N)?.try_into().expect("take returns N bytes"))
-}
-
-/// Takes a big-endian length of `width` bytes.
-fn take_len(rest: &mut &[u8], width: usize) -> NativeResult<usize> {
-    Ok(take(rest, width)?.iter().fold(0, |len, byte| len << 8 | usize::from(*byte)))
-}
-
-fn decode(lua: &Lua, meter: &Meter, rest: &mut &[u8], depth: usize) -> NativeResult<Value> {
-    if depth > UNPACK_DEPTH_MAX {
-        return Err(TOO_DEEP.into());
+impl<'d> Decoder<'d, '_> {
+    fn take(&mut self, len: usize) -> NativeResult<&'d [u8]> {
+        Ok(self.rest.split_off(..len).ok_or(MISSING_BYTES)?)
     }
-    meter.charge(VALUE_STEPS)?;
-    let [kind] = take_fixed(rest)?;
-    let tag = usize::from(kind);
-    Ok(match kind {
-        0x00..=0x7f => Value::Number(kind.into()),
-        0x80..=0x8f => decode_map(lua, meter, tag & 15, rest, depth)?,
-        0x90..=0x9f => decode_array(lua, meter, tag & 15, rest, depth)?,
-        0xa0..=0xbf => decode_string(lua, tag & 31, rest)?,
-        0xc0 => Value::Nil,
-        0xc2 => Value::Boolean(false),
-        0xc3 => Value::Boolean(true),
-        0xd9 => decode_string(lua, take_len(rest, 1)?, rest)?,
-        0xda => decode_string(lua, take_len(rest, 2)?, rest)?,
-        0xdb => decode_string(lua, take_len(rest, 4)?, rest)?,
-        0xca => Value::Number(f32::from_be_bytes(take_fixed(rest)?).into()),
-        0xcb => Value::Number(f64::from_be_bytes(take_fixed(rest)?)),
-        0xcc => Value::Number(u8::from_be_bytes(take_fixed(rest)?).into()),
-        0xcd => Value::Number(u16::from_be_bytes(take_fixed(rest)?).into()),
-        0xce => Value::Number(u32::from_be_bytes(take_fixed(rest)?).into()),
-        0xcf => Value::Number(u64::from_be_bytes(take_fixed(rest)?) as f64),
-        0xd0 => Value::Number(i8::from_be_bytes(take_fixed(rest)?).into()),
-        0xd1 => Value::Number(i16::from_be_bytes(take_fixed(rest)?).into()),
-        0xd2 => Value::Number(i32::from_be_bytes(take_fixed(rest)?).into()),
-        0xd3 => Value::Number(i64::from_be_bytes(take_fixed(rest)?) as f64),
-        0xdc => decode_array(lua, meter, take_len(rest, 2)?, rest, depth)?,
-        0xdd => decode_array(lua, meter, take_len(rest, 4)?, rest, depth)?,
-        0xde => decode_map(lua, meter, take_len(rest, 2)?, rest, depth)?,
-        0xdf => decode_map(lua, meter, take_len(rest, 4)?, rest, depth)?,
-        0xe0..=0xff => Value::Number(f64::from(kind as i8)),
-        0xc1 | 0xc4..=0xc9 | 0xd4..=0xd8 => return Err(BAD_FORMAT.into()),
-    })
-}
 
-fn decode_string(lua: &Lua, len: usize, rest: &mut &[u8]) -> NativeResult<Value> {
-    Ok(Value::String(lua.create_string(take(rest, len)?)?))
-}
-
-fn decode_array(
-    lua: &Lua,
-    meter: &Meter,
-    len: usize,
-    rest: &mut &[u8],
-    depth: usize,
-) -> NativeResult<Value> {
-    let table = lua.create_table()?;
-    for index in 1..=len {
-        table.raw_seti(index, decode(lua, meter, rest, depth + 1)?)?;
+    /// Takes a big-endian integer of `width` bytes.
+    fn take_unsigned(&mut self, width: usize) -> NativeResult<u64> {
+        Ok(self.take(width)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
-    Ok(Value::Table(table))
-}
 
-fn decode_map(
-    lua: &Lua,
-    meter: &Meter,
-    len: usize,
-    rest: &mut &[u8],
-    depth: usize,
-) -> NativeResult<Value> {
-    let table = lua.create_table()?;
-    for _ in 0..len {
-        let key = decode(lua, meter, rest, depth + 1)?;
-        let value = decode(lua, meter, rest, depth + 1)?;
-        if key.is_nil() {
-            return Err(NativeError::Message("table index is nil".into()));
+    /// Decodes one value, and returns it if it is a number.
+    fn value(&mut self, depth: usize) -> NativeResult<Option<f64>> {
+        if depth > UNPACK_DEPTH_MAX {
+            return Err(TOO_DEEP.into());
         }
-        if as_number(&key).is_some_and(f64::is_nan) {
-            return Err(NativeError::Message("table index is NaN".into()));
-        }
-        table.raw_set(key, value)?;
+        self.meter.charge(VALUE_STEPS)?;
+        let kind = self.take(1)?[0];
+        let number = match kind {
+            0x00..=0x7f | 0xe0..=0xff => f64::from(kind as i8),
+            0xca => f32::from_bits(self.take_unsigned(4)? as u32).into(),
+            0xcb => f64::from_bits(self.take_unsigned(8)?),
+            0xcc..=0xcf => self.take_unsigned(1 << (kind - 0xcc))? as f64,
+            0xd0..=0xd3 => {
+                let width = 1 << (kind - 0xd0);
+                let unused = 64 - 8 * width;
+                ((self.take_unsigned(width)? << unused) as i64 >> unused) as f64
+            }
+            _ => return self.other_value(kind, depth).map(|()| None),
+        };
+        self.results.number(number).map(|()| Some(number))
     }
-    Ok(Value::Table(table))
+
+    fn other_value(&mut self, kind: u8, depth: usize) -> NativeResult {
+        let len = match kind {
+            NIL => return self.results.nil(),
+            0xc2 | 0xc3 => return self.results.boolean(kind == 0xc3),
+            0x80..=0x9f => u64::from(kind & 15),
+            0xa0..=0xbf => u64::from(kind & 31),
+            0xd9 => self.take_unsigned(1)?,
+            0xda | 0xdc | 0xde => self.take_unsigned(2)?,
+            0xdb | 0xdd | 0xdf => self.take_unsigned(4)?,
+            _ => return Err(BAD_FORMAT.into()),
+        } as usize;
+        match kind {
+            0x80..=0x8f | 0xde | 0xdf => self.map(len, depth),
+            0x90..=0x9f | 0xdc | 0xdd => self.array(len, depth),
+            _ => {
+                let text = self.take(len)?;
+                self.results.string(text)
+            }
+        }
+    }
+
+    fn array(&mut self, len: usize, depth: usize) -> NativeResult {
+        let (table, mut has_nil) = (self.results.table()?, false);
+        for index in 1..=len {
+            has_nil |= self.rest.first() == Some(&NIL);
+            self.value(depth + 1)?;
+            self.results.set_element(index)?;
+        }
+        if len > 0 && !has_nil {
+            self.results.presize(table, len);
+        }
+        Ok(())
+    }
+
+    fn map(&mut self, len: usize, depth: usize) -> NativeResult {
+        self.results.table()?;
+        for _ in 0..len {
+            let is_nil = self.rest.first() == Some(&NIL);
+            let key = self.value(depth + 1)?;
+            self.value(depth + 1)?;
+            if is_nil {
+                return Err("table index is nil".into());
+            }
+            if key.is_some_and(f64::is_nan) {
+                return Err("table index is NaN".into());
+            }
+            self.results.set_field()?;
+        }
+        Ok(())
+    }
 }

@@ -2,16 +2,24 @@
 //!
 //! Source: <https://www.inf.puc-rio.br/~roberto/struct/>.
 
-use mlua::{Lua, MultiValue, Value};
+use std::ffi::CStr;
 
-use super::{NativeError, NativeFn, NativeResult, Results, STACK_SLOTS, single_result};
-use crate::api::{bad_argument, integer_arg, number_arg, string_arg};
-use crate::buffer::Buffer;
 use crate::meter::Meter;
+use crate::native::{
+    Call, Library, NativeFn, NativeResult, Results, STACK_SLOTS, StringBuilder, bad_argument,
+};
 use crate::replies::until_nul;
 
-pub(super) const FUNCTIONS: &[(&str, NativeFn)] =
-    &[("pack", pack), ("size", size), ("unpack", unpack)];
+#[derive(Default)]
+pub(super) struct Struct;
+
+impl Library for Struct {
+    const FUNCTIONS: &[(&CStr, NativeFn<Self>)] = &[
+        (c"pack", |_, call, results| results.build_string(|out| pack(call, out))),
+        (c"size", |_, call, results| results.number(size(call)? as f64)),
+        (c"unpack", |_, call, results| unpack(call, results)),
+    ];
+}
 
 /// The maximum size of an integer in bytes. Bytes after the eighth are padding.
 const INTEGER_BYTES_MAX: usize = 32;
@@ -77,7 +85,7 @@ impl<'f> Format<'f> {
     }
 
     /// Applies an option that has no item: a space, a byte order or an alignment.
-    fn apply_control(&mut self, option: u8, function: &str) -> NativeResult<()> {
+    fn apply_control(&mut self, option: u8, function: &str) -> NativeResult {
         match option {
             b' ' => {}
             b'>' => self.big_endian = true,
@@ -91,58 +99,65 @@ impl<'f> Format<'f> {
             }
             _ => {
                 let reason = format!("invalid format option '{}'", char::from(option));
-                return Err(bad_argument(1, function, &reason).into());
+                return Err(bad_argument(1, function, &reason));
             }
         }
         Ok(())
     }
 
-    fn apply_byte_order(&self, mut little_endian: Vec<u8>) -> Vec<u8> {
+    /// Appends the lowest `size` bytes of `bits`, padded with zeros.
+    fn write_bits(&self, out: &mut StringBuilder<'_, '_>, bits: u64, size: usize) -> NativeResult {
+        let mut bytes = [0; INTEGER_BYTES_MAX];
         if self.big_endian {
-            little_endian.reverse();
+            bytes[INTEGER_BYTES_MAX - 8..].copy_from_slice(&bits.to_be_bytes());
+            out.append(&bytes[INTEGER_BYTES_MAX - size..])
+        } else {
+            bytes[..8].copy_from_slice(&bits.to_le_bytes());
+            out.append(&bytes[..size])
         }
-        little_endian
+    }
+
+    /// Returns the lowest eight bytes of an item.
+    fn read_bits(&self, item: &[u8]) -> u64 {
+        let push = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
+        if self.big_endian { item.iter().fold(0, push) } else { item.iter().rev().fold(0, push) }
     }
 }
 
 fn is_integer(option: u8) -> bool {
-    b"bBhHlLTiI".contains(&option)
+    matches!(option, b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I')
 }
 
-/// `struct.pack`. A missing argument is treated as nil.
-fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let mut args = args.clone();
-    args.push_back(Value::Nil);
-    let args = &args;
-    let format = string_arg(args, 0, "pack")?;
-    let mut format = Format::new(&format, meter);
-    let (mut out, mut arg_index, mut position) = (Buffer::new(meter), 1, 0);
+/// `struct.pack`.
+fn pack(call: &Call<'_>, out: &mut StringBuilder<'_, '_>) -> NativeResult {
+    let format = call.string(0, "pack")?;
+    let mut format = Format::new(&format, call.meter());
+    let (mut arg_index, mut position) = (1, 0);
     while let Some((option, mut size)) = format.next_option()? {
         let padding = format.padding(position, option, size);
-        position += padding;
-        out.append(&[0; INTEGER_BYTES_MAX][..padding])?;
+        if padding > 0 {
+            position += padding;
+            out.append(&[0; INTEGER_BYTES_MAX][..padding])?;
+        }
+        if arg_index == call.len() && (is_integer(option) || b"fdcs".contains(&option)) {
+            // In Redis, the first missing argument is nil.
+            let kind = if matches!(option, b'c' | b's') { "string" } else { "number" };
+            return Err(bad_argument(arg_index + 1, "pack", &format!("{kind} expected, got nil")));
+        }
         match option {
-            _ if is_integer(option) => {
-                let value = number_arg(args, arg_index, "pack")?;
-                let value = if value < 0.0 { value as i64 as u64 } else { value as u64 };
-                let mut bytes = value.to_le_bytes().to_vec();
-                bytes.resize(size, 0);
-                out.append(&format.apply_byte_order(bytes))?;
+            _ if is_integer(option) || matches!(option, b'f' | b'd') => {
+                let bits = match (option, call.number(arg_index, "pack")?) {
+                    (b'f', value) => (value as f32).to_bits().into(),
+                    (b'd', value) => value.to_bits(),
+                    (_, value) if value < 0.0 => value as i64 as u64,
+                    (_, value) => value as u64,
+                };
+                format.write_bits(out, bits, size)?;
                 arg_index += 1;
             }
             b'x' => out.append(&[0])?,
-            b'f' => {
-                let value = number_arg(args, arg_index, "pack")? as f32;
-                out.append(&format.apply_byte_order(value.to_le_bytes().to_vec()))?;
-                arg_index += 1;
-            }
-            b'd' => {
-                let value = number_arg(args, arg_index, "pack")?;
-                out.append(&format.apply_byte_order(value.to_le_bytes().to_vec()))?;
-                arg_index += 1;
-            }
             b'c' | b's' => {
-                let bytes = string_arg(args, arg_index, "pack")?;
+                let bytes = call.string(arg_index, "pack")?;
                 arg_index += 1;
                 size = if size == 0 { bytes.len() } else { size };
                 let chunk = bytes.get(..size);
@@ -158,92 +173,79 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         }
         position += size;
     }
-    Ok(single_result(out.into_value(lua)?))
+    Ok(())
 }
 
-fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let format = string_arg(args, 0, "unpack")?;
-    let mut format = Format::new(&format, meter);
-    let data = string_arg(args, 1, "unpack")?;
-    let from =
-        if args.get(2).is_none_or(Value::is_nil) { 1 } else { integer_arg(args, 2, "unpack")? };
+fn unpack(call: &Call<'_>, results: &mut Results<'_>) -> NativeResult {
+    let format = call.string(0, "unpack")?;
+    let mut format = Format::new(&format, call.meter());
+    let data = call.string(1, "unpack")?;
+    let from = if call.has(2) { call.integer(2, "unpack")? } else { 1 };
     if from <= 0 {
-        return Err(bad_argument(3, "unpack", "offset must be 1 or greater").into());
+        return Err(bad_argument(3, "unpack", "offset must be 1 or greater"));
     }
-    let too_short = || NativeError::Message(bad_argument(2, "unpack", "data string too short"));
-    let mut position = from as usize - 1;
-    let mut results = Results::default();
+    let too_short = || bad_argument(2, "unpack", "data string too short");
+    let (mut position, mut count) = (from as usize - 1, 0);
+    // The last result, if it is a number.
+    let mut last_number = None;
     while let Some((option, mut size)) = format.next_option()? {
         position += format.padding(position, option, size);
-        let item = data.get(position..).and_then(|rest| rest.get(..size)).ok_or_else(too_short)?;
+        let rest = data.get(position..).filter(|rest| rest.len() >= size).ok_or_else(too_short)?;
         // Room for this item and for the final position.
-        if args.len() + results.len() + 2 > STACK_SLOTS {
+        if call.len() + count + 2 > STACK_SLOTS {
             return Err("stack overflow (too many results)".into());
         }
         match option {
-            _ if is_integer(option) => {
-                let bytes = format.apply_byte_order(item.to_vec());
-                results.push(
-                    lua,
-                    Value::Number(decode_integer(&bytes, option.is_ascii_lowercase())),
-                )?;
+            _ if is_integer(option) || matches!(option, b'f' | b'd') => {
+                let number = decode_number(option, format.read_bits(&rest[..size]), size);
+                results.number(number)?;
+                (last_number, count) = (Some(number), count + 1);
             }
             b'x' => {}
-            b'f' => {
-                let bytes = format.apply_byte_order(item.to_vec());
-                let value = f32::from_le_bytes(bytes.try_into().expect("a float has four bytes"));
-                results.push(lua, Value::Number(value.into()))?;
-            }
-            b'd' => {
-                let bytes = format.apply_byte_order(item.to_vec());
-                let value = f64::from_le_bytes(bytes.try_into().expect("a double has eight bytes"));
-                results.push(lua, Value::Number(value))?;
-            }
             b'c' => {
                 if size == 0 {
-                    let previous = results.pop().as_ref().and_then(super::as_number);
-                    size = previous.ok_or("format 'c0' needs a previous size")? as usize;
+                    size = last_number.ok_or("format 'c0' needs a previous size")? as usize;
+                    results.remove_last_number();
+                    count -= 1;
                 }
-                let rest = &data[position..];
-                let chunk = rest.get(..size).ok_or_else(too_short)?;
-                results.push(lua, Value::String(lua.create_string(chunk)?))?;
+                results.string(rest.get(..size).ok_or_else(too_short)?)?;
+                (last_number, count) = (None, count + 1);
             }
             b's' => {
-                let rest = &data[position..];
                 let end = rest.iter().position(|byte| *byte == 0);
                 let end = end.ok_or("unfinished string in data")?;
-                results.push(lua, Value::String(lua.create_string(&rest[..end])?))?;
-                size = end + 1;
+                results.string(&rest[..end])?;
+                (last_number, count, size) = (None, count + 1, end + 1);
             }
             _ => format.apply_control(option, "unpack")?,
         }
         position += size;
     }
-    results.push(lua, Value::Number((position + 1) as f64))?;
-    results.finish()
+    results.number((position + 1) as f64)
 }
 
-/// Decodes a little-endian integer.
-fn decode_integer(bytes: &[u8], is_signed: bool) -> f64 {
-    let folded =
-        bytes.iter().take(8).rev().fold(0_u64, |value, byte| value << 8 | u64::from(*byte));
-    if !is_signed {
-        return folded as f64;
+fn decode_number(option: u8, bits: u64, size: usize) -> f64 {
+    match option {
+        b'f' => f32::from_bits(bits as u32).into(),
+        b'd' => f64::from_bits(bits),
+        _ if option.is_ascii_uppercase() => bits as f64,
+        _ => {
+            let unused = 64 - 8 * size.clamp(1, 8) as u32;
+            (((bits << unused) as i64) >> unused) as f64
+        }
     }
-    let unused = 64 - 8 * bytes.len().clamp(1, 8) as u32;
-    (((folded << unused) as i64) >> unused) as f64
 }
 
-fn size(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
-    let format = string_arg(args, 0, "size")?;
-    let mut format = Format::new(&format, meter);
+fn size(call: &Call<'_>) -> NativeResult<usize> {
+    let format = call.string(0, "size")?;
+    let mut format = Format::new(&format, call.meter());
     let mut position = 0_usize;
     while let Some((option, size)) = format.next_option()? {
         position += format.padding(position, option, size);
         match (option, size) {
-            (b's', _) => return Err(bad_argument(1, "size", "option 's' has no fixed size").into()),
+            (b's', _) => return Err(bad_argument(1, "size", "option 's' has no fixed size")),
             (b'c', 0) => {
-                return Err(bad_argument(1, "size", "option 'c0' has no fixed size").into());
+                return Err(bad_argument(1, "size", "option 'c0' has no fixed size"));
             }
             (option, _) if !option.is_ascii_alphanumeric() => {
                 format.apply_control(option, "size")?
@@ -252,5 +254,5 @@ fn size(_: &Lua, meter: &Meter, args: &MultiValue) -> NativeResult {
         }
         position += size;
     }
-    Ok(single_result(Value::Number(position as f64)))
+    Ok(position)
 }

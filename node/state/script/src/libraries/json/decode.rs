@@ -1,48 +1,32 @@
 //! `cjson.decode`: parses JSON into Lua values.
 
-use mlua::{Lua, MultiValue, Table, Value};
+use std::borrow::Cow;
 
-use super::{ARRAY_MARKER, DEPTH_MAX, Settings};
-use crate::api::{bad_argument, string_arg};
-use crate::builtins::make_readonly;
-use crate::libraries::{NativeError, NativeResult, VALUE_STEPS, single_result};
+use super::{DEPTH_MAX, Json};
 use crate::meter::Meter;
+use crate::native::{Call, NativeError, NativeResult, Open, Results, VALUE_STEPS, bad_argument};
 
-pub(super) fn decode(
-    lua: &Lua,
-    meter: &Meter,
-    settings: &Settings,
-    args: &MultiValue,
-) -> NativeResult {
-    if args.len() != 1 {
-        return Err(bad_argument(1, "decode", "expected 1 argument").into());
+pub(super) fn decode(settings: &Json, call: &Call<'_>, results: &mut Results<'_>) -> NativeResult {
+    if call.len() != 1 {
+        return Err(bad_argument(1, "decode", "expected 1 argument"));
     }
-    let bytes = string_arg(args, 0, "decode")?;
+    let bytes = call.string(0, "decode")?;
     if bytes.len() >= 2 && (bytes[0] == 0 || bytes[1] == 0) {
         return Err("JSON parser does not support UTF-16 or UTF-32".into());
     }
-    let array_metatable = settings.marks_arrays.get().then(|| array_metatable(lua)).transpose()?;
-    let mut decoder = Decoder { lua, meter, settings, array_metatable, bytes: &bytes, offset: 0 };
+    let mut decoder = Decoder { meter: call.meter(), settings, bytes: &bytes, offset: 0 };
+    decoder.parse_value(results)?;
     let token = decoder.next_token();
-    let value = decoder.parse_value(token)?;
-    let token = decoder.next_token();
-    if !matches!(token.kind, TokenKind::End) {
-        return Err(token.unexpected("the end"));
-    }
-    Ok(single_result(value))
-}
-
-fn array_metatable(lua: &Lua) -> mlua::Result<Table> {
-    make_readonly(lua, lua.create_table_from([(ARRAY_MARKER, true)])?)
+    if matches!(token.kind, TokenKind::End) { Ok(()) } else { Err(token.unexpected("the end")) }
 }
 
 /// A token and its byte offset in the input.
-struct Token {
-    kind: TokenKind,
+struct Token<'d> {
+    kind: TokenKind<'d>,
     offset: usize,
 }
 
-enum TokenKind {
+enum TokenKind<'d> {
     ObjectBegin,
     ObjectEnd,
     ArrayBegin,
@@ -50,14 +34,14 @@ enum TokenKind {
     Comma,
     Colon,
     End,
-    String(Vec<u8>),
+    String(Cow<'d, [u8]>),
     Number(f64),
     Boolean(bool),
     Null,
     Error(&'static str),
 }
 
-impl Token {
+impl Token<'_> {
     fn unexpected(&self, expected: &str) -> NativeError {
         let found = match self.kind {
             TokenKind::ObjectBegin => "T_OBJ_BEGIN",
@@ -80,115 +64,104 @@ impl Token {
     }
 }
 
-/// An unfinished array with its next index, or an unfinished object with its current key.
+/// An unfinished array with the number of its elements, or an unfinished object.
 enum OpenContainer {
-    Array(Table, usize),
-    Object(Table, Vec<u8>),
+    Array(Open, usize),
+    Object,
 }
 
 struct Decoder<'d> {
-    lua: &'d Lua,
     meter: &'d Meter,
-    settings: &'d Settings,
-    array_metatable: Option<Table>,
+    settings: &'d Json,
     bytes: &'d [u8],
     offset: usize,
 }
 
-impl Decoder<'_> {
-    /// Parses the value that starts with `token`. Open containers are kept in a vector, so that
-    /// nesting does not use the call stack.
-    fn parse_value(&mut self, mut token: Token) -> NativeResult<Value> {
-        let mut open: Vec<OpenContainer> = Vec::new();
+impl<'d> Decoder<'d> {
+    /// Parses the next value. Open containers are kept in a vector, so that nesting does not use the
+    /// call stack.
+    fn parse_value(&mut self, results: &mut Results<'_>) -> NativeResult {
+        let (mut open, mut token) = (Vec::new(), self.next_token());
         loop {
             self.meter.charge(VALUE_STEPS)?;
-            let mut value = match token.kind {
-                TokenKind::String(text) => Value::String(self.lua.create_string(text)?),
-                TokenKind::Number(number) => Value::Number(number),
-                TokenKind::Boolean(boolean) => Value::Boolean(boolean),
-                TokenKind::Null => Value::NULL,
+            match token.kind {
+                TokenKind::String(text) => results.string(&text)?,
+                TokenKind::Number(number) => results.number(number)?,
+                TokenKind::Boolean(boolean) => results.boolean(boolean)?,
+                TokenKind::Null => results.null()?,
                 TokenKind::ArrayBegin => {
-                    let table = self.create_nested_table(open.len())?;
-                    if self.array_metatable.is_some() {
-                        table.set_metatable(self.array_metatable.clone())?;
+                    self.check_depth(open.len())?;
+                    let table = results.table()?;
+                    if self.settings.marks_arrays.get() {
+                        results.mark_array()?;
                     }
                     token = self.next_token();
                     if !matches!(token.kind, TokenKind::ArrayEnd) {
-                        open.push(OpenContainer::Array(table, 1));
+                        open.push(OpenContainer::Array(table, 0));
                         continue;
                     }
-                    Value::Table(table)
                 }
                 TokenKind::ObjectBegin => {
-                    let table = self.create_nested_table(open.len())?;
+                    self.check_depth(open.len())?;
+                    results.table()?;
                     token = self.next_token();
                     if !matches!(token.kind, TokenKind::ObjectEnd) {
-                        let key = self.parse_key(token)?;
-                        open.push(OpenContainer::Object(table, key));
+                        self.parse_key(&token, results)?;
+                        open.push(OpenContainer::Object);
                         token = self.next_token();
                         continue;
                     }
-                    Value::Table(table)
                 }
                 _ => return Err(token.unexpected("value")),
-            };
+            }
             // The value is complete. Add it to its container, which may then be complete too.
             loop {
-                let Some(innermost) = open.pop() else { return Ok(value) };
+                let Some(innermost) = open.last_mut() else { return Ok(()) };
                 token = self.next_token();
-                match innermost {
-                    OpenContainer::Array(table, position) => {
-                        table.raw_seti(position, value)?;
-                        match token.kind {
-                            TokenKind::ArrayEnd => value = Value::Table(table),
-                            TokenKind::Comma => {
-                                open.push(OpenContainer::Array(table, position + 1));
-                                break;
-                            }
-                            _ => return Err(token.unexpected("comma or array end")),
-                        }
+                if let OpenContainer::Array(table, len) = innermost {
+                    *len += 1;
+                    results.set_element(*len)?;
+                    match token.kind {
+                        TokenKind::ArrayEnd => results.presize(*table, *len),
+                        TokenKind::Comma => break,
+                        _ => return Err(token.unexpected("comma or array end")),
                     }
-                    OpenContainer::Object(table, key) => {
-                        table.raw_set(self.lua.create_string(key)?, value)?;
-                        match token.kind {
-                            TokenKind::ObjectEnd => value = Value::Table(table),
-                            TokenKind::Comma => {
-                                token = self.next_token();
-                                let key = self.parse_key(token)?;
-                                open.push(OpenContainer::Object(table, key));
-                                break;
-                            }
-                            _ => return Err(token.unexpected("comma or object end")),
+                } else {
+                    results.set_field()?;
+                    match token.kind {
+                        TokenKind::ObjectEnd => {}
+                        TokenKind::Comma => {
+                            let key = self.next_token();
+                            self.parse_key(&key, results)?;
+                            break;
                         }
+                        _ => return Err(token.unexpected("comma or object end")),
                     }
                 }
+                open.pop();
             }
             token = self.next_token();
         }
     }
 
-    fn create_nested_table(&self, depth: usize) -> NativeResult<Table> {
-        let depth = depth as i64 + 1;
-        if depth > self.settings.decode_depth.get().min(DEPTH_MAX) {
-            let position = self.offset;
-            let text =
-                format!("Found too many nested data structures ({depth}) at character {position}");
-            return Err(text.into());
+    /// Checks that another container may start inside `open` ones.
+    fn check_depth(&self, open: usize) -> NativeResult {
+        let (depth, position) = (open as i64 + 1, self.offset);
+        if depth <= self.settings.decode_depth.get().min(DEPTH_MAX) {
+            return Ok(());
         }
-        Ok(self.lua.create_table()?)
+        Err(format!("Found too many nested data structures ({depth}) at character {position}")
+            .into())
     }
 
     /// Parses `token` as an object key and consumes the colon after it.
-    fn parse_key(&mut self, token: Token) -> NativeResult<Vec<u8>> {
-        let TokenKind::String(key) = token.kind else {
+    fn parse_key(&mut self, token: &Token<'_>, results: &mut Results<'_>) -> NativeResult {
+        let TokenKind::String(key) = &token.kind else {
             return Err(token.unexpected("object key string"));
         };
+        results.string(key)?;
         let colon = self.next_token();
-        if matches!(colon.kind, TokenKind::Colon) {
-            Ok(key)
-        } else {
-            Err(colon.unexpected("colon"))
-        }
+        if matches!(colon.kind, TokenKind::Colon) { Ok(()) } else { Err(colon.unexpected("colon")) }
     }
 
     /// Returns the byte at `offset`, or NUL past the end. A NUL in the input also ends it.
@@ -196,7 +169,7 @@ impl Decoder<'_> {
         self.bytes.get(offset).copied().unwrap_or(0)
     }
 
-    fn next_token(&mut self) -> Token {
+    fn next_token(&mut self) -> Token<'d> {
         while matches!(self.byte(self.offset), b' ' | b'\t' | b'\n' | b'\r') {
             self.offset += 1;
         }
@@ -222,7 +195,7 @@ impl Decoder<'_> {
     }
 
     /// Reads a number, `true`, `false` or `null`.
-    fn read_literal(&mut self) -> TokenKind {
+    fn read_literal(&mut self) -> TokenKind<'d> {
         let rest = &self.bytes[self.offset..];
         let invalid_allowed = self.settings.decode_invalid.get();
         let looks_invalid = is_invalid_number(rest);
@@ -249,7 +222,7 @@ impl Decoder<'_> {
         TokenKind::Error("invalid token")
     }
 
-    fn read_number(&mut self) -> TokenKind {
+    fn read_number(&mut self) -> TokenKind<'d> {
         match leading_number(&self.bytes[self.offset..]) {
             Some((value, len)) => {
                 self.offset += len;
@@ -260,9 +233,16 @@ impl Decoder<'_> {
     }
 
     /// Reads a quoted string. On an error, `self.offset` is the offset of the error.
-    fn read_string(&mut self) -> Result<Vec<u8>, &'static str> {
-        let mut out = Vec::new();
-        self.offset += 1;
+    fn read_string(&mut self) -> Result<Cow<'d, [u8]>, &'static str> {
+        let rest = &self.bytes[self.offset + 1..];
+        let plain_len = rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0));
+        let plain = &rest[..plain_len.unwrap_or(rest.len())];
+        self.offset += 1 + plain.len();
+        if self.byte(self.offset) == b'"' {
+            self.offset += 1;
+            return Ok(plain.into());
+        }
+        let mut out = plain.to_vec();
         loop {
             match self.byte(self.offset) {
                 b'"' => break,
@@ -296,7 +276,7 @@ impl Decoder<'_> {
             }
         }
         self.offset += 1;
-        Ok(out)
+        Ok(out.into())
     }
 
     /// Decodes a `\u` escape, or a surrogate pair of two. Returns the character and the number of

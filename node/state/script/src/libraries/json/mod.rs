@@ -7,45 +7,62 @@ mod encode;
 
 use std::cell::Cell;
 use std::ffi::CStr;
-use std::rc::Rc;
 
-use mlua::{Lua, MultiValue, Table, Value};
+use crate::native::{Call, Library, NativeFn, NativeResult, Results, VALUE_STEPS, bad_argument};
+use crate::stack::Value;
 
-use super::{NativeResult, as_number, function, single_result, single_string};
-use crate::api::{bad_argument, integer_arg, string_arg};
-use crate::meter::Meter;
+impl Library for Json {
+    const FUNCTIONS: &[(&CStr, NativeFn<Self>)] = &[
+        (c"decode", decode::decode),
+        (c"encode", encode::encode),
+        (c"decode_array_with_array_mt", |it, call, results| {
+            SettingArgs::new(call, "decode_array_with_array_mt", 1)?
+                .switch(&it.marks_arrays, results)
+        }),
+        (c"decode_invalid_numbers", |it, call, results| {
+            SettingArgs::new(call, "decode_invalid_numbers", 1)?.switch(&it.decode_invalid, results)
+        }),
+        (c"decode_max_depth", |it, call, results| {
+            let args = SettingArgs::new(call, "decode_max_depth", 1)?;
+            results.number(args.integer(0, &it.decode_depth, 1, i32::MAX)?)
+        }),
+        (c"encode_invalid_numbers", encode_invalid_numbers),
+        (c"encode_keep_buffer", |it, call, results| {
+            SettingArgs::new(call, "encode_keep_buffer", 1)?.switch(&it.keep_buffer, results)
+        }),
+        (c"encode_max_depth", |it, call, results| {
+            let args = SettingArgs::new(call, "encode_max_depth", 1)?;
+            results.number(args.integer(0, &it.encode_depth, 1, i32::MAX)?)
+        }),
+        (c"encode_number_precision", |it, call, results| {
+            let args = SettingArgs::new(call, "encode_number_precision", 1)?;
+            results.number(args.integer(0, &it.precision, 1, 14)?)
+        }),
+        (c"encode_sparse_array", |it, call, results| {
+            let args = SettingArgs::new(call, "encode_sparse_array", 3)?;
+            args.switch(&it.sparse_convert, results)?;
+            results.number(args.integer(1, &it.sparse_ratio, 0, i32::MAX)?)?;
+            results.number(args.integer(2, &it.sparse_safe, 0, i32::MAX)?)
+        }),
+        (c"new", |_, call, results| {
+            call.meter().charge(80 * VALUE_STEPS)?;
+            results.library()
+        }),
+    ];
+    const CONSTANTS: &[(&CStr, Value<'static>)] = &[
+        (c"_NAME", Value::String(b"cjson")),
+        (c"_VERSION", Value::String(b"2.1.0")),
+        (c"null", Value::Null),
+    ];
+}
 
-type CodecFn = fn(&Lua, &Meter, &Settings, &MultiValue) -> NativeResult;
-/// Changes the settings for which arguments are given, and returns their values.
-type SettingFn = fn(&Lua, &Settings, SettingArgs<'_>) -> NativeResult;
-
-const CODECS: [(&str, CodecFn); 2] = [("decode", decode::decode), ("encode", encode::encode)];
-
-/// The name, the maximum number of arguments and the implementation of each settings function.
-const SETTINGS: [(&str, usize, SettingFn); 8] = [
-    ("decode_array_with_array_mt", 1, |_, it, args| {
-        args.switch(&it.marks_arrays).map(single_result)
-    }),
-    ("decode_invalid_numbers", 1, |_, it, args| args.switch(&it.decode_invalid).map(single_result)),
-    ("decode_max_depth", 1, |_, it, args| max_depth(&it.decode_depth, args)),
-    ("encode_invalid_numbers", 1, encode_invalid_numbers),
-    ("encode_keep_buffer", 1, |_, it, args| args.switch(&it.keep_buffer).map(single_result)),
-    ("encode_max_depth", 1, |_, it, args| max_depth(&it.encode_depth, args)),
-    ("encode_number_precision", 1, |_, it, args| {
-        args.integer(0, &it.precision, 1, 14).map(single_result)
-    }),
-    ("encode_sparse_array", 3, encode_sparse_array),
-];
-
-/// A table is always encoded as an array if this field of its metatable is true.
-const ARRAY_MARKER: &CStr = c"__is_cjson_array";
 /// The maximum nesting depth, regardless of the script's settings.
 const DEPTH_MAX: i64 = 1000;
 
 /// The settings of one `cjson` instance. As in Redis, they outlive the script that changes them.
 #[derive(Debug)]
-struct Settings {
-    /// Whether decoded arrays get a metatable with [`ARRAY_MARKER`].
+pub(super) struct Json {
+    /// Whether decoded arrays get a metatable that marks them as arrays.
     marks_arrays: Cell<bool>,
     decode_depth: Cell<i64>,
     /// Whether NaN, infinity and other numbers that are not valid JSON are accepted.
@@ -71,9 +88,9 @@ enum InvalidNumbers {
     Null,
 }
 
-impl Default for Settings {
+impl Default for Json {
     fn default() -> Self {
-        Settings {
+        Json {
             marks_arrays: Cell::new(false),
             decode_depth: Cell::new(DEPTH_MAX),
             decode_invalid: Cell::new(true),
@@ -88,106 +105,66 @@ impl Default for Settings {
     }
 }
 
-/// Creates an instance of the library with default settings.
-pub(super) fn create(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
-    let (table, settings) = (lua.create_table()?, Rc::new(Settings::default()));
-    for (name, codec) in CODECS {
-        let settings = Rc::clone(&settings);
-        let codec =
-            function(lua, meter, move |lua, meter, args| codec(lua, meter, &settings, args));
-        table.raw_set(name, codec?)?;
-    }
-    for (name, args_max, configure) in SETTINGS {
-        let settings = Rc::clone(&settings);
-        let configure = function(lua, meter, move |lua, _, args| {
-            if args.len() > args_max {
-                return Err(bad_argument(args_max + 1, name, "found too many arguments").into());
-            }
-            configure(lua, &settings, SettingArgs { name, args })
-        });
-        table.raw_set(name, configure?)?;
-    }
-    let shared_meter = Rc::clone(meter);
-    let new = function(lua, meter, move |lua, meter, _| {
-        meter.charge(SETTINGS.len() * 10 * super::VALUE_STEPS)?;
-        Ok(single_result(Value::Table(create(lua, &shared_meter)?)))
-    });
-    table.raw_set("new", new?)?;
-    table.raw_set("_NAME", "cjson")?;
-    table.raw_set("_VERSION", "2.1.0")?;
-    table.raw_set("null", Value::NULL)?;
-    Ok(table)
-}
-
 /// The arguments of the settings function `name`. A nil argument leaves its setting unchanged.
 #[derive(Clone, Copy)]
 struct SettingArgs<'a> {
     name: &'static str,
-    args: &'a MultiValue,
+    call: &'a Call<'a>,
 }
 
-impl SettingArgs<'_> {
+impl<'a> SettingArgs<'a> {
+    fn new(call: &'a Call<'a>, name: &'static str, count_max: usize) -> NativeResult<Self> {
+        if call.len() > count_max {
+            return Err(bad_argument(count_max + 1, name, "found too many arguments"));
+        }
+        Ok(SettingArgs { name, call })
+    }
+
     /// Applies argument `index` to `setting` and returns its value.
-    fn integer(self, index: usize, setting: &Cell<i64>, min: i32, max: i32) -> NativeResult<Value> {
-        if self.args.get(index).is_some_and(|value| !value.is_nil()) {
-            let value = integer_arg(self.args, index, self.name)?;
+    fn integer(self, index: usize, setting: &Cell<i64>, min: i32, max: i32) -> NativeResult<f64> {
+        if self.call.has(index) {
+            let value = self.call.integer(index, self.name)?;
             if !(min.into()..=max.into()).contains(&value) {
                 // Redis blames the first argument whichever is out of range.
                 let reason = format!("expected integer between {min} and {max}");
-                return Err(bad_argument(1, self.name, &reason).into());
+                return Err(bad_argument(1, self.name, &reason));
             }
             setting.set(value);
         }
-        Ok(Value::Number(setting.get() as f64))
+        Ok(setting.get() as f64)
     }
 
-    /// Applies the first argument to `setting` and returns its value.
-    fn switch(self, setting: &Cell<bool>) -> NativeResult<Value> {
+    /// Applies the first argument to `setting`, and adds its value to `results`.
+    fn switch(self, setting: &Cell<bool>, results: &mut Results<'_>) -> NativeResult {
         if let Some(choice) = self.choice(&["off", "on"])? {
             setting.set(choice == 1);
         }
-        Ok(Value::Boolean(setting.get()))
+        results.boolean(setting.get())
     }
 
     /// Returns the position of the first argument in `options`. False is 0 and true is 1.
     fn choice(self, options: &[&str]) -> NativeResult<Option<usize>> {
-        let text = match self.args.front() {
+        let text = match self.call.arg(0) {
             None | Some(Value::Nil) => return Ok(None),
-            Some(Value::Boolean(enabled)) => return Ok(Some(usize::from(*enabled))),
-            Some(_) => string_arg(self.args, 0, self.name)?,
+            Some(Value::Boolean(enabled)) => return Ok(Some(usize::from(enabled))),
+            Some(_) => self.call.string(0, self.name)?,
         };
         let position = options.iter().position(|option| option.as_bytes() == &*text);
         position.map(Some).ok_or_else(|| {
             let reason = format!("invalid option '{}'", quoris_resp::excerpt(&text));
-            bad_argument(1, self.name, &reason).into()
+            bad_argument(1, self.name, &reason)
         })
     }
 }
 
-fn max_depth(setting: &Cell<i64>, args: SettingArgs<'_>) -> NativeResult {
-    args.integer(0, setting, 1, i32::MAX).map(single_result)
-}
-
-fn encode_invalid_numbers(lua: &Lua, settings: &Settings, args: SettingArgs<'_>) -> NativeResult {
+fn encode_invalid_numbers(json: &Json, call: &Call<'_>, results: &mut Results<'_>) -> NativeResult {
+    let args = SettingArgs::new(call, "encode_invalid_numbers", 1)?;
     let modes = [InvalidNumbers::Reject, InvalidNumbers::Allow, InvalidNumbers::Null];
     if let Some(choice) = args.choice(&["off", "on", "null"])? {
-        settings.encode_invalid.set(modes[choice]);
+        json.encode_invalid.set(modes[choice]);
     }
-    match settings.encode_invalid.get() {
-        InvalidNumbers::Null => single_string(lua, b"null"),
-        mode => Ok(single_result(Value::Boolean(mode == InvalidNumbers::Allow))),
+    match json.encode_invalid.get() {
+        InvalidNumbers::Null => results.string(b"null"),
+        mode => results.boolean(mode == InvalidNumbers::Allow),
     }
-}
-
-fn encode_sparse_array(_: &Lua, settings: &Settings, args: SettingArgs<'_>) -> NativeResult {
-    Ok(MultiValue::from_iter([
-        args.switch(&settings.sparse_convert)?,
-        args.integer(1, &settings.sparse_ratio, 0, i32::MAX)?,
-        args.integer(2, &settings.sparse_safe, 0, i32::MAX)?,
-    ]))
-}
-
-/// Returns `value` if it is a positive integer, and thus a valid array index.
-fn as_index(value: &Value) -> Option<f64> {
-    as_number(value).filter(|number| *number >= 1.0 && number.floor() == *number)
 }
