@@ -24,8 +24,12 @@ use tikv_jemallocator::Jemalloc;
 
 /// Options that jemalloc reads from this symbol at startup. They enlarge the thread cache, because
 /// eviction at `maxmemory` frees as many entries at once as a batch of commands allocates.
+///
+/// By default, free memory is returned to the system as soon as 8 MiB of it are contiguous. Every
+/// request with values of a few megabytes would then fault in its buffers again.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static MALLOC_CONF: &[u8; 52] = b"lg_tcache_nslots_mul:4,tcache_nslots_small_max:4000\0";
+static MALLOC_CONF: &[u8; 81] =
+    b"lg_tcache_nslots_mul:4,tcache_nslots_small_max:4000,oversize_threshold:134217728\0";
 
 /// The alignment, in bytes, that is obtained by rounding the size up.
 const ALIGN_BY_ROUNDING: usize = 16;

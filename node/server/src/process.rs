@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
 use quoris_config::LogLevel;
@@ -120,7 +120,7 @@ impl SystemProcess {
 impl Process for SystemProcess {
     fn memory(&self) -> MemoryUse {
         let allocated = self.allocated_bytes();
-        let total = read_kilobytes("/proc/meminfo", "MemTotal:") * 1024;
+        let total = total_bytes();
         if let Some(arena) = self.arena {
             let resident = arena.stat("resident");
             return MemoryUse {
@@ -192,12 +192,12 @@ impl Process for SystemProcess {
     }
 
     fn cpu(&self) -> CpuUse {
-        let (thread_user, thread_system) = cpu_times("/proc/thread-self/stat");
+        let (thread_user, thread_system) = cpu_times(CALLING_THREAD);
         // Background threads cannot be attributed to a node, so with several nodes only the node
         // thread is counted.
         let is_shared = self.nodes > 1;
-        let stat_path = if is_shared { "/proc/thread-self/stat" } else { "/proc/self/stat" };
-        let (user, system) = cpu_times(stat_path);
+        let (user, system) =
+            if is_shared { (thread_user, thread_system) } else { cpu_times(libc::RUSAGE_SELF) };
         CpuUse { user, system, thread_user, thread_system }
     }
 
@@ -206,13 +206,21 @@ impl Process for SystemProcess {
     }
 
     fn os_description(&self) -> String {
-        let line = |path| fs::read_to_string(path).unwrap_or_default().trim().to_owned();
-        let (name, release) = (line("/proc/sys/kernel/ostype"), line("/proc/sys/kernel/osrelease"));
-        format!("{name} {release} {}", std::env::consts::ARCH)
+        static DESCRIPTION: LazyLock<String> = LazyLock::new(|| {
+            let line = |path| fs::read_to_string(path).unwrap_or_default().trim().to_owned();
+            let [name, release] =
+                ["/proc/sys/kernel/ostype", "/proc/sys/kernel/osrelease"].map(line);
+            format!("{name} {release} {}", std::env::consts::ARCH)
+        });
+        DESCRIPTION.clone()
     }
 
     fn executable(&self) -> String {
-        std::env::current_exe().map_or_else(|_| String::new(), |path| path.display().to_string())
+        static PATH: LazyLock<String> = LazyLock::new(|| {
+            std::env::current_exe()
+                .map_or_else(|_| String::new(), |path| path.display().to_string())
+        });
+        PATH.clone()
     }
 
     fn allocator(&self) -> &'static str {
@@ -320,7 +328,17 @@ fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
 }
 
 fn rss_bytes() -> u64 {
-    read_kilobytes("/proc/self/status", "VmRSS:") * 1024
+    // The kernel formats this file much faster than `status`.
+    let text = fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
+    pages.unwrap_or(0) * rustix::param::page_size() as u64
+}
+
+/// The memory of the machine when it was first requested, as Redis reports it.
+fn total_bytes() -> u64 {
+    static BYTES: LazyLock<u64> =
+        LazyLock::new(|| read_kilobytes("/proc/meminfo", "MemTotal:") * 1024);
+    *BYTES
 }
 
 /// Returns the value of `name` in a file of `name: number kB` lines, or 0 if it is missing.
@@ -331,22 +349,23 @@ fn read_kilobytes(path: &str, name: &str) -> u64 {
     number.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-/// The unit of CPU times in `/proc` (`USER_HZ` is 100).
-const CLOCK_TICK: Duration = Duration::from_millis(10);
+#[cfg(target_os = "linux")]
+const CALLING_THREAD: libc::c_int = libc::RUSAGE_THREAD;
+#[cfg(not(target_os = "linux"))]
+const CALLING_THREAD: libc::c_int = libc::RUSAGE_SELF;
 
-/// Reads the user and system CPU time from a `/proc` `stat` file.
-fn cpu_times(path: &str) -> (Duration, Duration) {
-    let text = fs::read_to_string(path).unwrap_or_default();
-    parse_cpu_times(&text).unwrap_or_default()
-}
-
-/// Parses `utime` and `stime`, the 12th and 13th fields after the parenthesized command name. The
-/// name may contain spaces and parentheses.
-fn parse_cpu_times(stat: &str) -> Option<(Duration, Duration)> {
-    let (_, rest) = stat.rsplit_once(')')?;
-    let mut fields = rest.split_ascii_whitespace().skip(11);
-    let mut time = || Some(CLOCK_TICK * fields.next()?.parse::<u32>().ok()?);
-    Some((time()?, time()?))
+/// Returns the user and system CPU time of the process or the calling thread.
+#[expect(unsafe_code, reason = "rustix has no getrusage")]
+fn cpu_times(who: libc::c_int) -> (Duration, Duration) {
+    // SAFETY: the structure consists of integers, and the call writes only to it.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(who, &raw mut usage);
+        usage
+    };
+    let duration =
+        |time: libc::timeval| Duration::new(time.tv_sec as u64, time.tv_usec as u32 * 1000);
+    (duration(usage.ru_utime), duration(usage.ru_stime))
 }
 
 #[cfg(test)]
@@ -354,16 +373,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_cpu_times_after_any_command_name() {
-        let stat = "1 (a b) c) S 0 1 1 0 -1 4194560 9 8 7 6 250 31 5 4 20 0 1 0 5";
-        let expected = (Duration::from_millis(2500), Duration::from_millis(310));
-        assert_eq!(parse_cpu_times(stat), Some(expected));
-        assert_eq!(parse_cpu_times(""), None);
-    }
-
-    #[test]
     fn reads_resident_set_size() {
-        assert!(read_kilobytes("/proc/self/status", "VmRSS:") > 0);
+        assert!(rss_bytes() > 0 && total_bytes() > rss_bytes());
         assert_eq!(read_kilobytes("/proc/self/status", "NoSuchThing:"), 0);
     }
 }

@@ -22,7 +22,7 @@
 //! is overwritten in place by one of similar size. A string that was modified in place is *raw* in
 //! `OBJECT ENCODING`. Once it grows beyond a few kilobytes it moves to a separate vector.
 //!
-//! This is one of the two modules that may use `unsafe`. Its invariants:
+//! The invariants of the `unsafe` code:
 //!
 //! - `Entry::ptr` owns an 8-byte-aligned allocation of `Header::size` bytes that starts with a
 //!   valid header.

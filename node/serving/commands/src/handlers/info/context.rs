@@ -1,6 +1,6 @@
 //! The inputs of the `INFO` fields, collected once per call.
 
-use std::cell::Ref;
+use std::cell::{OnceCell, Ref};
 
 use quoris_config::Config;
 use quoris_consensus::{ArchiveStatus, GroupStatus, SnapshotStatus};
@@ -17,8 +17,9 @@ pub(super) struct InfoContext<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) config: Ref<'a, Config>,
     pub(super) process: std::rc::Rc<dyn Process>,
-    pub(super) memory: MemoryUse,
-    pub(super) cpu: CpuUse,
+    /// Measured when a section needs them.
+    pub(super) memory: OnceCell<MemoryUse>,
+    pub(super) cpu: OnceCell<CpuUse>,
     /// The Raft status of this node's shard.
     pub(super) status: GroupStatus,
     pub(super) is_leader: bool,
@@ -41,8 +42,8 @@ impl<'a> InfoContext<'a> {
             server,
             gateway: &server.gateway,
             config: server.gateway.config.borrow(),
-            memory: server.gateway.instruments.measure_memory(server.gateway.clock.unix_ms()),
-            cpu: process.cpu(),
+            memory: OnceCell::new(),
+            cpu: OnceCell::new(),
             process,
             status: server.shard.status(),
             is_standalone: false,
@@ -57,6 +58,14 @@ impl<'a> InfoContext<'a> {
             archive: server.shard.try_group().and_then(|group| group.archive_status()),
             now_us: server.gateway.clock.unix_us(),
         }
+    }
+
+    pub(super) fn memory(&self) -> &MemoryUse {
+        self.memory.get_or_init(|| self.gateway.instruments.measure_memory(self.now_us / 1000))
+    }
+
+    pub(super) fn cpu(&self) -> &CpuUse {
+        self.cpu.get_or_init(|| self.process.cpu())
     }
 
     /// Whether the client sees a node of a Redis Cluster.

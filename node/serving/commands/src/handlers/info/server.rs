@@ -61,12 +61,12 @@ fields! { SERVER:
 }
 
 fields! { TIMES:
-    "used_cpu_sys" => |cx| seconds(cx.cpu.system),
-    "used_cpu_user" => |cx| seconds(cx.cpu.user),
+    "used_cpu_sys" => |cx| seconds(cx.cpu().system),
+    "used_cpu_user" => |cx| seconds(cx.cpu().user),
     "used_cpu_sys_children" => |_| seconds(Duration::ZERO),
     "used_cpu_user_children" => |_| seconds(Duration::ZERO),
-    "used_cpu_sys_main_thread" => |cx| seconds(cx.cpu.thread_system),
-    "used_cpu_user_main_thread" => |cx| seconds(cx.cpu.thread_user),
+    "used_cpu_sys_main_thread" => |cx| seconds(cx.cpu().thread_system),
+    "used_cpu_user_main_thread" => |cx| seconds(cx.cpu().thread_user),
 }
 
 fn write_listeners(cx: &InfoContext<'_>, out: &mut InfoWriter) {

@@ -123,7 +123,7 @@ fn acl_denials(cx: &InfoContext<'_>, reason: Reason) -> u64 {
 
 /// Returns the event loop's busy time, which is the CPU time of the node thread.
 fn busy_micros(cx: &InfoContext<'_>) -> u64 {
-    (cx.cpu.thread_system + cx.cpu.thread_user).as_micros() as u64
+    (cx.cpu().thread_system + cx.cpu().thread_user).as_micros() as u64
 }
 
 /// Appends a line with the time spent on each background task.

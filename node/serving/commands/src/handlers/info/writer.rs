@@ -15,9 +15,9 @@ impl InfoWriter {
 
     /// Appends the line `name:value`.
     pub(super) fn field(&mut self, name: impl Display, value: impl Display) {
-        let _ = write!(Sanitized { out: &mut self.0, reserved: "#:\r\n" }, "{name}");
+        let _ = write!(Sanitized { out: &mut self.0, is_name: true }, "{name}");
         self.0.push(':');
-        let _ = write!(Sanitized { out: &mut self.0, reserved: "\r\n" }, "{value}");
+        let _ = write!(Sanitized { out: &mut self.0, is_name: false }, "{value}");
         self.0.push_str("\r\n");
     }
 
@@ -28,12 +28,20 @@ impl InfoWriter {
 
 struct Sanitized<'a> {
     out: &'a mut String,
-    reserved: &'static str,
+    is_name: bool,
 }
 
 impl fmt::Write for Sanitized<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.out.extend(text.chars().map(|it| if self.reserved.contains(it) { '_' } else { it }));
+        let is_name = self.is_name;
+        let is_reserved =
+            |byte| matches!(byte, b'\r' | b'\n') || is_name && matches!(byte, b'#' | b':');
+        if text.bytes().any(is_reserved) {
+            let replace = |it| if u8::try_from(it).is_ok_and(is_reserved) { '_' } else { it };
+            self.out.extend(text.chars().map(replace));
+        } else {
+            self.out.push_str(text);
+        }
         Ok(())
     }
 }

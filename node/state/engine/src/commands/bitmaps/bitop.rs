@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::bitwise::{BitopAccumulator, Operation};
+use super::bitwise::Operation;
 use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::growth::MemoryGrowth;
@@ -58,9 +58,9 @@ fn bitop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     // The result is built in a temporary buffer, which must fit in the memory budget.
     cx.check_transient(core::iter::once(len))?;
-    let mut combination = BitopAccumulator::new(operation, len);
-    sources.iter().for_each(|source| source.with_bytes(|bytes| combination.add(bytes)));
-    let result = sources[0].with_bytes(|first| combination.finish(first));
+    let sources: Vec<_> = sources.into_iter().map(StringRef::to_cow).collect();
+    let result = operation.apply(&sources, len);
+    drop(sources);
 
     cx.charge(len)?;
     let destination = cx.key(&args, 2);

@@ -2,9 +2,13 @@
 //!
 //! Bit 0 is the most significant bit of the first byte. Bit ranges must lie within the slice.
 
-use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
+
+use crate::types::vectorized;
+
+/// `BITOP` combines this many bytes of all inputs at a time, which stay in the first-level cache.
+const BLOCK_BYTES: usize = 4096;
 
 /// Counts the set bits in a range.
 pub(super) fn count_ones_in_range(bytes: &[u8], bits: Range<u64>) -> u64 {
@@ -19,7 +23,16 @@ pub(super) fn count_ones_in_range(bytes: &[u8], bits: Range<u64>) -> u64 {
 
 fn count_ones(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
-    let in_words: u64 = words.iter().map(|w| u64::from(u64::from_le_bytes(*w).count_ones())).sum();
+    let in_words = vectorized(
+        #[inline(always)]
+        || {
+            let mut count = 0;
+            for word in words {
+                count += u64::from(u64::from_le_bytes(*word).count_ones());
+            }
+            count
+        },
+    );
     in_words + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
 }
 
@@ -68,68 +81,73 @@ pub(super) enum Operation {
     One,
 }
 
-/// Accumulates the result of a `BITOP`, one input at a time.
-#[derive(Debug)]
-pub(super) struct BitopAccumulator {
-    operation: Operation,
-    result: Vec<u8>,
-    /// Bits set in more than one input. Used only by [`Operation::One`].
-    repeated: Vec<u8>,
-    /// Index of the next input.
-    next_input: usize,
-}
-
-impl BitopAccumulator {
-    /// `len` is the length of the longest input.
-    pub fn new(operation: Operation, len: usize) -> Self {
-        let repeated = if operation == Operation::One { vec![0; len] } else { Vec::new() };
-        BitopAccumulator { operation, result: vec![0; len], repeated, next_input: 0 }
-    }
-
-    /// Adds the next input.
-    pub fn add(&mut self, bytes: &[u8]) {
-        let is_first = self.next_input == 0;
-        self.next_input += 1;
-        let result = &mut self.result;
-        match self.operation {
-            Operation::Not => combine_bytes(result, &[], |_, _| 0xff),
-            // These operations apply the first input last, in `finish`.
-            Operation::Diff1 | Operation::AndOr if is_first => return,
-            _ => {}
-        }
-        match self.operation {
-            Operation::And | Operation::Diff if is_first => combine_bytes(result, bytes, |_, b| b),
-            Operation::And => combine_bytes(result, bytes, |a, b| a & b),
-            Operation::Diff => combine_bytes(result, bytes, |a, b| a & !b),
-            Operation::Or | Operation::Diff1 | Operation::AndOr => {
-                combine_bytes(result, bytes, |a, b| a | b);
+impl Operation {
+    /// Returns the result for at least one input. `len` is the length of the longest.
+    pub fn apply(self, inputs: &[impl AsRef<[u8]>], len: usize) -> Vec<u8> {
+        // A zeroed allocation of this size would consist of new pages.
+        let mut result = Vec::with_capacity(len);
+        // For `One`: the bits that are set in more than one input.
+        let mut repeated = Vec::new();
+        for start in (0..len).step_by(BLOCK_BYTES) {
+            let end = len.min(start + BLOCK_BYTES);
+            let mut blocks = inputs.iter().map(|input| {
+                let input = input.as_ref();
+                &input[start.min(input.len())..end.min(input.len())]
+            });
+            let first = blocks.next().expect("there is an input");
+            if !matches!(self, Operation::Diff1 | Operation::AndOr) {
+                result.extend_from_slice(first);
             }
-            Operation::Xor | Operation::Not => combine_bytes(result, bytes, |a, b| a ^ b),
-            Operation::One => {
-                for ((once, twice), byte) in result.iter_mut().zip(&mut self.repeated).zip(bytes) {
-                    *twice |= *once & byte;
-                    *once |= byte;
-                }
-            }
-        }
-    }
-
-    /// Returns the result. `first` must be the first input again.
-    pub fn finish(self, first: &[u8]) -> Vec<u8> {
-        let mut result = self.result;
-        match self.operation {
-            Operation::Diff1 => combine_bytes(&mut result, first, |a, b| a & !b),
-            Operation::AndOr => combine_bytes(&mut result, first, |a, b| a & b),
-            Operation::One => combine_bytes(&mut result, &self.repeated, |a, b| a & !b),
-            _ => {}
+            result.resize(end, 0);
+            let block = &mut result[start..];
+            vectorized(
+                #[inline(always)]
+                || self.apply_to_block(block, first, blocks, &mut repeated),
+            );
         }
         result
+    }
+
+    /// `block` starts as zero for the operations that apply `first` last, and otherwise as `first`.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "it must be compiled for each instruction set")]
+    fn apply_to_block<'a>(
+        self,
+        block: &mut [u8],
+        first: &[u8],
+        others: impl Iterator<Item = &'a [u8]>,
+        repeated: &mut Vec<u8>,
+    ) {
+        repeated.clear();
+        for other in others {
+            match self {
+                Operation::And => combine_bytes(block, other, |a, b| a & b),
+                Operation::Diff => combine_bytes(block, other, |a, b| a & !b),
+                Operation::Xor => combine_bytes(block, other, |a, b| a ^ b),
+                Operation::One => {
+                    repeated.resize(block.len(), 0);
+                    for ((once, twice), byte) in block.iter_mut().zip(&mut *repeated).zip(other) {
+                        *twice |= *once & byte;
+                        *once |= byte;
+                    }
+                }
+                _ => combine_bytes(block, other, |a, b| a | b),
+            }
+        }
+        match self {
+            Operation::Not => combine_bytes(block, &[], |a, _| !a),
+            Operation::Diff1 => combine_bytes(block, first, |a, b| a & !b),
+            Operation::AndOr => combine_bytes(block, first, |a, b| a & b),
+            Operation::One => combine_bytes(block, repeated, |a, b| a & !b),
+            _ => {}
+        }
     }
 }
 
 /// Combines each byte of `result` with the corresponding byte of `bytes`, or with zero past its
 /// end. The compiler vectorizes these loops.
-#[inline]
+#[inline(always)]
+#[expect(clippy::inline_always, reason = "it must be compiled for each instruction set")]
 fn combine_bytes(result: &mut [u8], bytes: &[u8], op: impl Fn(u8, u8) -> u8) {
     let (covered, rest) = result.split_at_mut(bytes.len());
     covered.iter_mut().zip(bytes).for_each(|(a, b)| *a = op(*a, *b));
@@ -170,18 +188,15 @@ mod tests {
         #[test]
         fn operations_match_bitwise_model(
             strings in vec_of(vec_of(any::<u8>(), 0..20), 1..5),
+            repeats in prop_oneof![9 => Just(1), 1 => Just(BLOCK_BYTES / 10)],
         ) {
+            let strings: Vec<_> = strings.iter().map(|string| string.repeat(repeats)).collect();
             let len = strings.iter().map(Vec::len).max().unwrap_or(0);
-            let combine = |operation, strings: &[Vec<u8>]| {
-                let mut accumulator = BitopAccumulator::new(operation, len);
-                strings.iter().for_each(|string| accumulator.add(string));
-                accumulator.finish(&strings[0])
-            };
             for operation in [
                 Operation::And, Operation::Or, Operation::Xor, Operation::Diff, Operation::Diff1,
                 Operation::AndOr, Operation::One,
             ] {
-                let result = combine(operation, &strings);
+                let result = operation.apply(&strings, len);
                 prop_assert_eq!(result.len(), len);
                 for index in 0..len as u64 * 8 {
                     let first = bit(&strings[0], index);
@@ -200,9 +215,7 @@ mod tests {
                 }
             }
             let inverted: Vec<u8> = strings[0].iter().map(|byte| !byte).collect();
-            let mut not = BitopAccumulator::new(Operation::Not, strings[0].len());
-            not.add(&strings[0]);
-            prop_assert_eq!(not.finish(&strings[0]), inverted);
+            prop_assert_eq!(Operation::Not.apply(&strings[..1], strings[0].len()), inverted);
         }
     }
 }

@@ -77,23 +77,14 @@ fn add_in_place(cx: &mut WriteCx<'_>, key: &Key<'_>, args: &Args<'_>) -> Result<
 
 fn pfmerge(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut union = Union::default();
-    let mut has_dense_source = false;
     for key_index in 1..args.len() {
         let Some(string) = cx.string(&cx.key(&args, key_index))? else { continue };
-        let source = parse_sketch(string)?;
-        has_dense_source |= source.encoding() == RegisterEncoding::Dense;
-        union.merge(source)?;
+        union.merge(parse_sketch(string)?)?;
     }
     let key = cx.key(&args, 1);
     let old = cx.string(&key)?.map(parse_sketch).transpose()?;
     let mut sketch = old.map_or_else(HyperLogLog::default, HyperLogLog::copy_of);
-    if has_dense_source {
-        sketch.convert_to_dense()?;
-    }
-    let sparse_bytes_max = cx.settings().hyperloglog_sparse_bytes_max as usize;
-    for (index, value) in union.registers().iter().enumerate().filter(|(_, value)| **value > 0) {
-        sketch.raise_register(index, *value, sparse_bytes_max)?;
-    }
+    union.store(&mut sketch, cx.settings().hyperloglog_sparse_bytes_max as usize)?;
     sketch.mark_stale();
     cx.charge(sketch.as_bytes().len().saturating_sub(cx.string(&key)?.map_or(0, StringRef::len)))?;
     store_sketch(cx, &key, &sketch)?;

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use crate::command::growth::{SET_OVERHEAD, SizeMeter};
 use crate::error::Result;
-use crate::types::{Element, Members, Set, SetLimits};
+use crate::types::{Element, Members, Set, SetBuilder, SetLimits};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
@@ -64,13 +64,13 @@ impl Operation {
         hash_seed: [u8; 16],
         bytes_max: usize,
     ) -> Result<(Set, usize)> {
-        let (mut result, mut meter) = (Set::default(), SizeMeter::new(bytes_max));
+        let (mut result, mut meter) = (SetBuilder::default(), SizeMeter::new(bytes_max));
         self.for_each(sets, limits, bytes_max, |member| {
             if meter.add(member.len() + SET_OVERHEAD) {
-                result.insert(member, limits);
+                result.push(member, limits);
             }
         })?;
-        let bytes = meter.total()?;
+        let (bytes, mut result) = (meter.total()?, result.finish());
         let sets_with_ttls: Vec<_> =
             sets.iter().flatten().filter(|set| set.set().is_timed()).collect();
         if sets_with_ttls.is_empty() {
@@ -114,11 +114,13 @@ fn union<'a>(
     meter: &mut SizeMeter,
 ) -> impl Iterator<Item = Element<'a>> {
     let mut seen = Set::default();
-    let present: Vec<Members<'_>> = sets.iter().copied().flatten().collect();
-    let last_index = present.len().wrapping_sub(1);
-    let indexed_sets = present.into_iter().enumerate();
+    let mut others: Vec<Members<'_>> = sets.iter().copied().flatten().collect();
+    let first = (!others.is_empty()).then(|| others.remove(0));
+    let last_index = others.len().wrapping_sub(1);
+    let indexed_sets = others.into_iter().enumerate();
     let members = indexed_sets
-        .flat_map(move |(index, set)| set.iter().map(move |member| (index == last_index, member)));
+        .flat_map(move |(index, set)| set.iter().map(move |member| (index == last_index, member)))
+        .filter(move |(_, member)| first.is_none_or(|first| !first.contains_element(*member)));
     let members = members.map_while(move |(is_last_set, member)| {
         // Members of the last set cannot recur, so they need not be recorded.
         let is_new =
@@ -126,7 +128,7 @@ fn union<'a>(
         let fits = is_last_set || !is_new || meter.add(member.len() + SET_OVERHEAD);
         fits.then_some(is_new.then_some(member))
     });
-    members.flatten()
+    first.into_iter().flat_map(Members::iter).chain(members.flatten())
 }
 
 /// The members of the first set that are in none of the others.

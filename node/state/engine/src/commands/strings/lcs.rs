@@ -12,7 +12,7 @@ use crate::command::spec::{
 };
 use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, Result, SYNTAX};
-use crate::keyspace::{StringRef, ValueRef};
+use crate::keyspace::ValueRef;
 
 pub(super) const COMMANDS: &[Command] = &[LCS];
 
@@ -80,7 +80,7 @@ fn lcs(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let left = string_at(cx, &args, 1)?;
     let right = string_at(cx, &args, 2)?;
     let options = Options::parse(&args)?;
-    // The dynamic programming table has one 4-byte cell for each pair of prefixes.
+    // The limits are those of Redis's table, which has one 4-byte cell for each pair of prefixes.
     let table_cells = (left.len() as u64 + 1) * (right.len() as u64 + 1);
     if table_cells.saturating_mul(4) > cx.settings().string_bytes_max {
         return Err(TOO_LONG);
@@ -102,8 +102,7 @@ fn lcs(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 fn string_at<'e>(cx: &ReadCx<'e>, args: &Args<'_>, index: usize) -> Result<Cow<'e, [u8]>> {
     match cx.value(&cx.key(args, index)) {
         None => Ok(Cow::default()),
-        Some(ValueRef::String(StringRef::Bytes(bytes))) => Ok(bytes.into()),
-        Some(ValueRef::String(integer)) => Ok(integer.to_vec().into()),
+        Some(ValueRef::String(string)) => Ok(string.to_cow()),
         Some(_) => Err(NOT_STRINGS),
     }
 }
@@ -124,8 +123,7 @@ struct Subsequence {
 /// Computes the LCS by dynamic programming. Backtracks the same way as Redis, so that ties are
 /// broken identically.
 fn longest_common_subsequence(left: &[u8], right: &[u8]) -> Subsequence {
-    let lengths = length_table(left, right);
-    let width = right.len() + 1;
+    let table = LengthTable::new(left, right);
     let mut subsequence = Subsequence { text: Vec::new(), matches: Vec::new() };
     let (mut i, mut j) = (left.len(), right.len());
     while i > 0 && j > 0 {
@@ -138,7 +136,7 @@ fn longest_common_subsequence(left: &[u8], right: &[u8]) -> Subsequence {
                 }
                 _ => subsequence.matches.push(Match { left_start: i, right_start: j, len: 1 }),
             }
-        } else if lengths[(i - 1) * width + j] > lengths[i * width + j - 1] {
+        } else if table.grows_with_right_byte(i, j) {
             i -= 1;
         } else {
             j -= 1;
@@ -148,20 +146,49 @@ fn longest_common_subsequence(left: &[u8], right: &[u8]) -> Subsequence {
     subsequence
 }
 
-/// Returns the LCS length of every pair of prefixes, in rows of `right.len() + 1` cells.
-fn length_table(left: &[u8], right: &[u8]) -> Vec<u32> {
-    let width = right.len() + 1;
-    let mut lengths = vec![0u32; (left.len() + 1) * width];
-    for i in 1..=left.len() {
-        for j in 1..=right.len() {
-            lengths[i * width + j] = if left[i - 1] == right[j - 1] {
-                lengths[(i - 1) * width + j - 1] + 1
-            } else {
-                lengths[(i - 1) * width + j].max(lengths[i * width + j - 1])
-            };
+/// The LCS length of every pair of prefixes, as one bit for the difference between neighbors.
+///
+/// Source: Heikki Hyyrö, "Bit-parallel LCS-length computation revisited", AWOCA 2004.
+struct LengthTable {
+    /// One row for each prefix of the left string, with one bit for each byte of the right.
+    rows: Vec<u64>,
+    row_words: usize,
+}
+
+impl LengthTable {
+    fn new(left: &[u8], right: &[u8]) -> Self {
+        let row_words = right.len().div_ceil(64);
+        // For each byte value of `left`, a row with its positions in `right`.
+        let (mut positions, mut offsets) = (Vec::new(), [None; 256]);
+        for byte in left {
+            offsets[usize::from(*byte)].get_or_insert_with(|| {
+                positions.resize(positions.len() + row_words, 0_u64);
+                positions.len() - row_words
+            });
         }
+        for (j, byte) in right.iter().enumerate() {
+            if let Some(offset) = offsets[usize::from(*byte)] {
+                positions[offset + j / 64] |= 1 << (j % 64);
+            }
+        }
+        let mut rows = vec![u64::MAX; (left.len() + 1) * row_words];
+        for (i, byte) in left.iter().enumerate() {
+            let offset = offsets[usize::from(*byte)].expect("every byte has a row");
+            let mut carry = false;
+            for (word, matches) in (i * row_words..).zip(&positions[offset..offset + row_words]) {
+                let above = rows[word];
+                let (sum, carry_out) = above.carrying_add(above & matches, carry);
+                carry = carry_out;
+                rows[word + row_words] = sum | above & !matches;
+            }
+        }
+        LengthTable { rows, row_words }
     }
-    lengths
+
+    /// Whether the prefixes of lengths `i` and `j` have a longer LCS than those of `i` and `j - 1`.
+    fn grows_with_right_byte(&self, i: usize, j: usize) -> bool {
+        self.rows[i * self.row_words + (j - 1) / 64] & 1 << ((j - 1) % 64) == 0
+    }
 }
 
 fn write_matches(subsequence: &Subsequence, options: &Options, reply: &mut Writer<'_>) {
@@ -183,4 +210,28 @@ fn write_matches(subsequence: &Subsequence, options: &Options, reply: &mut Write
     }
     reply.bulk(b"len");
     reply.count(subsequence.text.len());
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec as vec_of;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn table_matches_the_recurrence(left in vec_of(0..4_u8, 0..80), right in vec_of(0..5_u8, 0..200)) {
+            let (table, mut above) = (LengthTable::new(&left, &right), vec![0; right.len() + 1]);
+            for i in 1..=left.len() {
+                let mut row = vec![0; right.len() + 1];
+                for j in 1..=right.len() {
+                    let is_match = left[i - 1] == right[j - 1];
+                    row[j] = if is_match { above[j - 1] + 1 } else { above[j].max(row[j - 1]) };
+                    prop_assert_eq!(table.grows_with_right_byte(i, j), row[j] > row[j - 1]);
+                }
+                above = row;
+            }
+        }
+    }
 }

@@ -3,6 +3,7 @@
 
 use super::estimate::Histogram;
 use super::{HEADER_BYTES, REGISTERS};
+use crate::types::vectorized;
 
 const REGISTER_BITS: usize = 6;
 const REGISTER_MASK: u32 = (1 << REGISTER_BITS) - 1;
@@ -51,10 +52,36 @@ pub(super) fn count(registers: &[u8]) -> u64 {
     total.estimate()
 }
 
-/// Merges the registers into a union.
-pub(super) fn merge(registers: &[u8], union: &mut [u8]) {
-    let (quads, _) = union.as_chunks_mut::<GROUP_LEN>();
-    for (quad, group) in quads.iter_mut().zip(groups(registers)) {
-        quad.iter_mut().zip(group).for_each(|(old, value)| *old = value.max(*old));
+/// Calls `visit` with every register that is not zero, until it fails.
+pub(super) fn try_for_each_nonzero<E>(
+    registers: &[u8],
+    mut visit: impl FnMut(usize, u8) -> Result<(), E>,
+) -> Result<(), E> {
+    const BLOCK_BYTES: usize = 48;
+    let blocks = registers.as_chunks::<BLOCK_BYTES>().0.iter().enumerate();
+    for (number, block) in blocks.filter(|(_, block)| **block != [0; BLOCK_BYTES]) {
+        let values = (number * BLOCK_BYTES / 3 * GROUP_LEN..).zip(groups(block).flatten());
+        values
+            .filter(|(_, value)| *value > 0)
+            .try_for_each(|(index, value)| visit(index, value))?;
     }
+    Ok(())
+}
+
+/// Raises each register of `union` to at least its value in `registers`.
+pub(super) fn merge(registers: &[u8], union: &mut [u8]) {
+    let (theirs, ours) = (registers.as_chunks::<3>().0, union.as_chunks_mut::<3>().0);
+    // With operations on bytes, the compiler handles a vector of groups at a time.
+    let unpack =
+        |[a, b, c]: [u8; 3]| [a & 63, (a >> 6 | b << 2) & 63, (b >> 4 | c << 4) & 63, c >> 2];
+    vectorized(
+        #[inline(always)]
+        || {
+            for (ours, theirs) in ours.iter_mut().zip(theirs) {
+                let (x, y) = (unpack(*ours), unpack(*theirs));
+                let [a, b, c, d] = [x[0].max(y[0]), x[1].max(y[1]), x[2].max(y[2]), x[3].max(y[3])];
+                *ours = [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2];
+            }
+        },
+    );
 }

@@ -103,15 +103,17 @@ impl<'a> HyperLogLogRef<'a> {
     }
 }
 
-/// Unpacked registers that accumulate the union of several sketches.
+/// The union of several sketches.
 #[derive(Debug)]
 pub struct Union {
+    /// In the dense encoding.
     registers: Vec<u8>,
+    has_dense_member: bool,
 }
 
 impl Default for Union {
     fn default() -> Self {
-        Union { registers: vec![0; REGISTERS] }
+        Union { registers: vec![0; dense::BYTES - HEADER_BYTES], has_dense_member: false }
     }
 }
 
@@ -121,23 +123,41 @@ impl Union {
     /// # Errors
     /// Returns [`Corrupted`] if `other` is malformed. The union must be discarded then.
     pub fn merge(&mut self, other: HyperLogLogRef<'_>) -> Result<(), Corrupted> {
-        let registers = &other.bytes[HEADER_BYTES..];
-        match other.encoding() {
-            RegisterEncoding::Dense => dense::merge(registers, &mut self.registers),
-            RegisterEncoding::Sparse => sparse::merge(registers, &mut self.registers)?,
+        let (theirs, ours) = (&other.bytes[HEADER_BYTES..], &mut self.registers[..]);
+        if other.encoding() == RegisterEncoding::Sparse {
+            return sparse::unpack(theirs, |index, value| {
+                dense::set(ours, index, value.max(dense::get(ours, index)));
+            });
         }
+        self.has_dense_member = true;
+        dense::merge(theirs, ours);
         Ok(())
     }
 
     /// Returns the estimated cardinality.
     pub fn count(&self) -> u64 {
-        let mut histogram = estimate::Histogram::default();
-        self.registers.iter().for_each(|value| histogram.add(*value, 1));
-        histogram.estimate()
+        dense::count(&self.registers)
     }
 
-    pub fn registers(&self) -> &[u8] {
-        &self.registers
+    /// Raises the registers of `member`, which has been merged or is empty, to those of the union. It
+    /// stays sparse if all members are, up to `sparse_bytes_max` bytes.
+    ///
+    /// # Errors
+    /// Returns [`Corrupted`] if its sparse registers are malformed.
+    pub fn store(
+        &self,
+        member: &mut HyperLogLog,
+        sparse_bytes_max: usize,
+    ) -> Result<(), Corrupted> {
+        if !self.has_dense_member {
+            return dense::try_for_each_nonzero(&self.registers, |index, value| {
+                member.raise_register(index, value, sparse_bytes_max).map(drop)
+            });
+        }
+        member.bytes.truncate(HEADER_BYTES);
+        member.bytes[ENCODING_OFFSET] = DENSE;
+        member.bytes.extend_from_slice(&self.registers);
+        Ok(())
     }
 }
 

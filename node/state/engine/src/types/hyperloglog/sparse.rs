@@ -88,11 +88,6 @@ pub(super) fn count(registers: &[u8]) -> Result<u64, Corrupted> {
     Ok(histogram.estimate())
 }
 
-/// Merges the registers into a union.
-pub(super) fn merge(registers: &[u8], union: &mut [u8]) -> Result<(), Corrupted> {
-    unpack(registers, |index, value| union[index] = union[index].max(value))
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RaiseOutcome {
     /// The register already has at least this value.

@@ -36,11 +36,21 @@ proptest! {
         }
         let mut union = Union::default();
         union.merge(sketch.as_ref()).expect("the registers are well-formed");
-        prop_assert_eq!(union.registers(), &model[..]);
-        let dense = dense_of(&sketch);
+        let (dense, mut stored) = (dense_of(&sketch), HyperLogLog::default());
+        union.store(&mut stored, max).expect("the registers are well-formed");
+        prop_assert_eq!(&dense_registers(dense_of(&stored).as_bytes()).collect::<Vec<_>>(), &model);
         prop_assert_eq!(dense_registers(dense.as_bytes()).collect::<Vec<_>>(), model);
         prop_assert_eq!(dense.as_ref().count(), sketch.as_ref().count());
         prop_assert!(sketch.as_ref().count() == Ok(0) || sketch.as_ref().count() == Ok(union.count()));
+    }
+
+    #[test]
+    fn dense_merge_keeps_the_larger_register(pair in [vec_of(any::<u8>(), 999), vec_of(any::<u8>(), 999)]) {
+        let ([ours, theirs], mut merged) = (&pair, pair[0].clone());
+        dense::merge(theirs, &mut merged);
+        for index in 0..999 / 3 * 4 {
+            prop_assert_eq!(dense::get(&merged, index), dense::get(ours, index).max(dense::get(theirs, index)));
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@
 //!
 //! Source: <https://github.com/antirez/listpack/blob/master/listpack.md>.
 
+use alloc::borrow::Cow;
 use alloc::vec::Vec;
 
 /// One element of a collection.
@@ -54,6 +55,11 @@ impl<'a> Element<'a> {
             Element::Integer(value) => Some(value),
             Element::Bytes(bytes) => quoris_resp::parse_i64(bytes),
         }
+    }
+
+    /// The text, which is allocated only for an integer.
+    pub fn to_cow(self) -> Cow<'a, [u8]> {
+        if let Element::Bytes(bytes) = self { bytes.into() } else { self.to_vec().into() }
     }
 
     pub fn to_vec(self) -> Vec<u8> {
@@ -108,11 +114,11 @@ impl<'a> Encoded<'a> {
             -0x8000_0000..0x8000_0000 => (0xf3, 4),
             _ => (0xf4, 8),
         };
-        let mut head = [kind; 9];
-        head[1..=len].copy_from_slice(&le_bytes[..len]);
-        Self::from_parts(&head[..=len], &[])
+        let [a, b, c, d, e, f, g, h] = le_bytes;
+        Encoded { head: [kind, a, b, c, d, e, f, g, h], head_len: len + 1, tail: &[] }
     }
 
+    #[inline]
     fn from_parts(start: &[u8], tail: &'a [u8]) -> Self {
         let mut head = [0; 9];
         head[..start.len()].copy_from_slice(start);
@@ -135,7 +141,10 @@ impl<'a> Encoded<'a> {
     #[inline]
     pub fn write(&self, buf: &mut [u8]) {
         let (head, tail) = self.parts();
-        buf[..head.len()].copy_from_slice(head);
+        match head {
+            [only] => buf[0] = *only,
+            _ => buf[..head.len()].copy_from_slice(head),
+        }
         buf[head.len()..][..tail.len()].copy_from_slice(tail);
     }
 
@@ -151,7 +160,10 @@ impl<'a> Encoded<'a> {
     pub fn is_prefix_of(&self, buf: &[u8]) -> bool {
         let (head, tail) = self.parts();
         // Most elements that are compared differ in the first byte already.
-        buf[0] == head[0] && buf.strip_prefix(head).is_some_and(|rest| rest.starts_with(tail))
+        // It also determines the length of the header, which is too short for a call of `memcmp`.
+        buf[0] == head[0]
+            && (1..head.len()).all(|at| buf[at] == head[at])
+            && (tail.is_empty() || buf[head.len()..].starts_with(tail))
     }
 }
 

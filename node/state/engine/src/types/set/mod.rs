@@ -453,3 +453,25 @@ impl Set {
         self.repr = Repr::Table(Box::new(set_table));
     }
 }
+
+/// Builds a set from distinct members. The result is the same as that of inserting them.
+#[derive(Debug, Default)]
+pub struct SetBuilder(Set);
+
+impl SetBuilder {
+    pub fn push(&mut self, member: Element<'_>, limits: &SetLimits) {
+        match &mut self.0.repr {
+            Repr::Table(set_table) if set_table.encoding == Encoding::Hashtable => {
+                set_table.table.push_unindexed(&[Encoded::new(member)]);
+            }
+            _ => _ = self.0.insert(member, limits),
+        }
+    }
+
+    pub fn finish(mut self) -> Set {
+        if let Repr::Table(set_table) = &mut self.0.repr {
+            set_table.table.reindex();
+        }
+        self.0
+    }
+}

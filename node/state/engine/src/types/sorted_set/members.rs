@@ -164,6 +164,14 @@ impl Members {
                 .map(|id| (hash_of(&self.hasher, &self.records, *id), *id))
                 .filter(|(hash, _)| *hash >= from)
                 .collect();
+            // The page can end only at a new cursor prefix, so keep one more than it needs.
+            let needed = count.saturating_sub(found.len());
+            if needed < candidates.len() {
+                let (_, (last, _), rest) = candidates.select_nth_unstable_by_key(needed, |it| it.0);
+                let prefixes = rest.iter().map(|(hash, _)| hash >> CURSOR_OMITTED_BITS);
+                let next = prefixes.filter(|prefix| *prefix > *last >> CURSOR_OMITTED_BITS).min();
+                candidates.retain(|it| next.is_none_or(|next| it.0 >> CURSOR_OMITTED_BITS <= next));
+            }
             candidates.sort_unstable_by(|a, b| {
                 a.0.cmp(&b.0).then_with(|| self.bytes(a.1).cmp(self.bytes(b.1)))
             });

@@ -6,7 +6,7 @@ use siphasher::sip::SipHasher13;
 
 use crate::types::packed::{Encoded, element};
 
-/// Keys up to this size are assembled on the stack and hashed in one call.
+/// The longest key with a header of one byte. Those are assembled on the stack and hashed in one call.
 const SHORT_KEY_BYTES_MAX: usize = 64;
 
 /// SipHash-1-3 under the shard's seed, over the encoded key.
@@ -25,12 +25,13 @@ impl Hasher {
     pub fn hash_key(self, key: &Encoded<'_>) -> u64 {
         let mut hasher = SipHasher13::new_with_key(&self.seed);
         let (head, tail) = key.parts();
-        let len = head.len() + tail.len();
-        if len <= SHORT_KEY_BYTES_MAX {
-            let mut text = [0; SHORT_KEY_BYTES_MAX];
-            text[..head.len()].copy_from_slice(head);
-            text[head.len()..len].copy_from_slice(tail);
-            return hasher.hash(&text[..len]);
+        if tail.is_empty() {
+            return hasher.hash(head);
+        }
+        if let [first] = head {
+            let mut text = [*first; SHORT_KEY_BYTES_MAX];
+            text[1..=tail.len()].copy_from_slice(tail);
+            return hasher.hash(&text[..=tail.len()]);
         }
         hasher.write(head);
         hasher.write(tail);

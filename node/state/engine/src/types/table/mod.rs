@@ -92,6 +92,15 @@ impl<const WIDTH: usize> Table<WIDTH> {
     pub fn push_hashed(&mut self, hash: u64, entry: &[Encoded<'_>; WIDTH]) {
         let number =
             u32::try_from(self.records.len()).expect("a table has fewer than 2^32 entries");
+        self.push_unindexed(entry);
+        let (hasher, records) = (self.hasher, &self.records);
+        self.index.insert(hash, number, |number| hasher.hash_record(records.get(number as usize)));
+    }
+
+    /// Appends an entry whose key does not exist. Until [`Table::reindex`], it cannot be found or
+    /// removed.
+    #[inline]
+    pub fn push_unindexed(&mut self, entry: &[Encoded<'_>; WIDTH]) {
         let size = entry.iter().map(Encoded::len).sum();
         self.records.push(size, |mut bytes| {
             for element in entry {
@@ -99,8 +108,16 @@ impl<const WIDTH: usize> Table<WIDTH> {
                 bytes = &mut bytes[element.len()..];
             }
         });
+    }
+
+    /// Builds the index for all entries, which hashes each only once.
+    pub fn reindex(&mut self) {
         let (hasher, records) = (self.hasher, &self.records);
-        self.index.insert(hash, number, |number| hasher.hash_record(records.get(number as usize)));
+        let hash_of = |number: u32| hasher.hash_record(records.get(number as usize));
+        let len = u32::try_from(records.len()).expect("a table has fewer than 2^32 entries");
+        self.index = Index::default();
+        self.index.reserve(records.len());
+        (0..len).for_each(|number| self.index.insert(hash_of(number), number, hash_of));
     }
 
     /// Preallocates the index of an empty table.
