@@ -11,7 +11,7 @@ use super::key::KeyHasher;
 use super::value::{StringRef, StringValue, Value, ValueRef};
 use crate::settings::Settings;
 use crate::types::{
-    Element, Encoding, End, Hash, HashLimits, List, Set, SetLimits, SortedSet, SortedSetLimits,
+    Element, Encoding, Hash, HashLimits, List, Set, SetLimits, SortedSet, SortedSetLimits,
 };
 
 /// Creates and fills collections without converting their encoding.
@@ -146,17 +146,11 @@ impl ValueBuilder {
             ValueRef::String(StringRef::Bytes(bytes)) => {
                 Value::String(StringValue::Bytes(bytes.to_vec()))
             }
-            ValueRef::List(list) => Value::List(Box::new(self.copy_list(list))),
+            ValueRef::List(list) => Value::List(Box::new(list.clone())),
             ValueRef::Set(set) => Value::Set(Box::new(set.clone())),
             ValueRef::Hash(hash) => Value::Hash(Box::new(hash.clone())),
             ValueRef::Boxed(boxed) => boxed.0.copy().into_value(),
             ValueRef::SortedSet(set) => Value::SortedSet(Box::new(set.clone())),
         }
-    }
-
-    fn copy_list(&self, list: &List) -> List {
-        let mut copy = self.new_list(list.encoding());
-        list.iter().for_each(|element| element.with_bytes(|text| copy.push(End::Back, text)));
-        copy
     }
 }

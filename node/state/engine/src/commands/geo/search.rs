@@ -219,7 +219,7 @@ impl<'t> Collector<'t> {
             if self.bounds.excludes_all(&span) {
                 continue;
             }
-            let first = set.partition_point(|_, score| score < span.from);
+            let first = set.partition_point(|score| score < span.from);
             let mut elements = set.iter_ranks(first, set.len());
             while !self.is_done()
                 && let Some(element) = elements.next().filter(|element| element.score < span.to)

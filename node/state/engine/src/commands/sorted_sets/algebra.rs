@@ -2,16 +2,17 @@
 //!
 //! A plain set counts as a sorted set in which every score is 1.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
+
+use hashbrown::HashTable;
 
 use crate::command::Args;
 use crate::command::growth::{SORTED_SET_OVERHEAD, SizeMeter};
 use crate::command::options::{self, Keyword};
 use crate::error::{CommandError, Result, SYNTAX, WRONG_TYPE};
 use crate::keyspace::ValueRef;
-use crate::types::{Members, SortedSet};
+use crate::types::{KeyHasher, Members, SortedSet};
 
 const INVALID_WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
 const NEGATIVE_LIMIT: CommandError = CommandError::fixed("ERR LIMIT can't be negative");
@@ -158,19 +159,28 @@ impl<'a> Request<'a> {
         Ok(Request { operation, sources, aggregate, with_scores, limit })
     }
 
-    /// Returns the members and scores of the result, in an unspecified but deterministic order.
+    /// Returns the members and scores of the result, in the order of a sorted set.
     ///
     /// # Errors
     /// Returns `-OOM` if the result exceeds the limit of `meter`.
-    pub fn evaluate(&self, meter: &mut SizeMeter) -> Result<Vec<(Vec<u8>, f64)>> {
+    pub fn evaluate(
+        &self,
+        hasher: &KeyHasher,
+        meter: &mut SizeMeter,
+    ) -> Result<Vec<(Vec<u8>, f64)>> {
         // Adds a member's size to the meter, and returns false once the memory limit is exceeded.
         let try_charge = |member: &[u8]| meter.add(member.len() + SORTED_SET_OVERHEAD);
-        let result = match self.operation {
-            Operation::Union => self.union(try_charge),
+        let mut result = match self.operation {
+            Operation::Union => self.union(hasher, try_charge),
             Operation::Intersection => self.intersection(try_charge),
             Operation::Difference => difference(&self.sources, try_charge),
         };
-        meter.total().map(|_| result)
+        meter.total()?;
+        result.sort_unstable_by(|(left, left_score), (right, right_score)| {
+            let scores = left_score.partial_cmp(right_score).expect("a score is never NaN");
+            scores.then_with(|| left.cmp(right))
+        });
+        Ok(result)
     }
 
     /// Counts the members of the intersection, and stops at the limit.
@@ -191,21 +201,34 @@ impl<'a> Request<'a> {
         }
     }
 
-    fn union(&self, mut try_charge: impl FnMut(&[u8]) -> bool) -> Vec<(Vec<u8>, f64)> {
-        let mut result = BTreeMap::<Vec<u8>, f64>::new();
+    fn union(
+        &self,
+        hasher: &KeyHasher,
+        mut try_charge: impl FnMut(&[u8]) -> bool,
+    ) -> Vec<(Vec<u8>, f64)> {
+        let mut result: Vec<(Vec<u8>, f64)> = Vec::new();
+        // The low half of each member's hash, and its position in `result`.
+        let mut positions: HashTable<(u32, u32)> = HashTable::new();
+        let spread = |hash: u32| u64::from(hash) << 32 | u64::from(hash);
         for (source, weight) in &self.sources {
             source.for_each(|member, score| {
-                let score = self.aggregate.weighted(score, *weight);
-                match result.get_mut(member) {
-                    Some(sum) => *sum = self.aggregate.combine(*sum, score),
+                let (score, hash) =
+                    (self.aggregate.weighted(score, *weight), hasher.hash(member) as u32);
+                match positions.find(spread(hash), |(_, at)| result[*at as usize].0 == member) {
+                    Some((_, at)) => {
+                        let sum = &mut result[*at as usize].1;
+                        *sum = self.aggregate.combine(*sum, score);
+                    }
                     None if try_charge(member) => {
-                        result.insert(member.to_vec(), score);
+                        let entry = (hash, result.len() as u32);
+                        positions.insert_unique(spread(hash), entry, |(hash, _)| spread(*hash));
+                        result.push((member.to_vec(), score));
                     }
                     None => {}
                 }
             });
         }
-        result.into_iter().collect()
+        result
     }
 
     fn intersection(&self, mut try_charge: impl FnMut(&[u8]) -> bool) -> Vec<(Vec<u8>, f64)> {

@@ -1,8 +1,5 @@
 //! `ZUNION`, `ZINTER`, `ZDIFF`, their storing variants, and `ZINTERCARD`.
 
-use alloc::vec::Vec;
-use core::cmp::Ordering;
-
 use quoris_resp::Writer;
 
 use super::algebra::{Operation, Output, Request, Source};
@@ -152,8 +149,8 @@ fn combine_and_reply(
 ) -> Result {
     let source_at = |index| Source::new(cx.value(&cx.key(&args, index)), cx.expiry_cutoff_ms());
     let request = Request::parse(&args, operation, Output::Members, source_at)?;
-    let mut members = request.evaluate(&mut SizeMeter::new(reply.remaining()))?;
-    members.sort_by(compare_by_score);
+    let members =
+        request.evaluate(cx.keyspace().hasher(), &mut SizeMeter::new(reply.remaining()))?;
     write_members_header(reply, members.len(), request.with_scores);
     for (member, score) in &members {
         if request.with_scores {
@@ -163,11 +160,6 @@ fn combine_and_reply(
         }
     }
     Ok(())
-}
-
-fn compare_by_score(left: &(Vec<u8>, f64), right: &(Vec<u8>, f64)) -> Ordering {
-    let scores = left.1.partial_cmp(&right.1).expect("a score is never NaN");
-    scores.then_with(|| left.0.cmp(&right.0))
 }
 
 fn zintercard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -190,7 +182,7 @@ fn combine_and_store(
     let limits = SortedSetLimits::new(cx.settings(), cx.hasher());
     let mut result = SortedSet::default();
     let mut meter = SizeMeter::new(cx.memory_budget());
-    let members = request.evaluate(&mut meter)?;
+    let members = request.evaluate(cx.hasher(), &mut meter)?;
     cx.charge(meter.total()?)?;
     for (member, score) in members {
         result.insert(&member, score, &limits);

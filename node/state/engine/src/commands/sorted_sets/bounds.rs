@@ -75,10 +75,10 @@ impl Selection<'_> {
                 return resolve_ranks(start, stop, set.len(), reversed);
             }
             Selection::Scores(min, max) => (
-                set.partition_point(|_, score| {
+                set.partition_point(|score| {
                     score < min.score || min.exclusive && score <= min.score
                 }),
-                set.partition_point(|_, score| {
+                set.partition_point(|score| {
                     score < max.score || !max.exclusive && score <= max.score
                 }),
             ),

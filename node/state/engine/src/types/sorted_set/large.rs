@@ -1,7 +1,6 @@
 //! The representation of a large sorted set: members indexed by hash, and a tree that orders them.
 
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 
 use super::members::Members;
 use super::tree::{self, SortKey, Tree};
@@ -55,9 +54,11 @@ impl LargeSortedSet {
     /// Removes the members of ranks `first..end`. At least one member must remain.
     pub fn remove_ranks(&mut self, first: usize, end: usize) -> RemovedMembers {
         let count = end - first;
-        let ids: Vec<_> = self.tree.ascend(first).take(count).map(|element| element.id).collect();
+        // A rebuild copies only the members that remain in the tree.
+        if !self.is_sparse_with(self.tree.len() - count) {
+            self.tree.ascend(first).take(count).for_each(|element| self.members.remove(element.id));
+        }
         let nodes = self.tree.remove_ranks(first, end);
-        ids.into_iter().for_each(|id| self.members.remove(id));
         let old_storage = self.rebuild_if_sparse();
         let tree_allocations = if nodes.is_empty() { 0 } else { tree::allocation_count(count) };
         let allocations =
@@ -72,8 +73,7 @@ impl LargeSortedSet {
 
     /// Rebuilds the set if it has shrunk far below its peak size, and returns the old storage.
     fn rebuild_if_sparse(&mut self) -> Option<Box<LargeSortedSet>> {
-        let len = self.tree.len();
-        if len > REBUILD_LEN_MAX || self.members.record_count() < 16 * REBUILD_LEN_MAX {
+        if !self.is_sparse_with(self.tree.len()) {
             return None;
         }
         let mut rebuilt = LargeSortedSet::new(self.members.hasher().clone());
@@ -83,6 +83,10 @@ impl LargeSortedSet {
         }
         core::mem::swap(self, &mut rebuilt);
         Some(rebuilt)
+    }
+
+    fn is_sparse_with(&self, len: usize) -> bool {
+        len <= REBUILD_LEN_MAX && self.members.record_count() >= 16 * REBUILD_LEN_MAX
     }
 
     pub fn allocation_count(&self) -> usize {

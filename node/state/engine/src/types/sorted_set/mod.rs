@@ -221,17 +221,14 @@ impl SortedSet {
         }
     }
 
-    /// Returns the rank of the first member for which `is_before` is false. `is_before` must be
+    /// Returns the rank of the first member for whose score `is_before` is false. `is_before` must be
     /// true for a prefix of the order and false for the rest.
-    pub fn partition_point(&self, mut is_before: impl FnMut(&[u8], f64) -> bool) -> usize {
+    pub fn partition_point(&self, is_before: impl Fn(f64) -> bool) -> usize {
         match &self.repr {
             Repr::Compact(compact) => {
-                compact.iter().take_while(|(member, score)| is_before(member, *score)).count()
+                compact.iter().take_while(|(_, score)| is_before(*score)).count()
             }
-            Repr::Large(large) => {
-                let LargeSortedSet { members, tree } = &**large;
-                tree.partition_point(|Element { score, id }| is_before(members.bytes(*id), *score))
-            }
+            Repr::Large(large) => large.tree.partition_point(|element| is_before(element.score)),
         }
     }
 
@@ -240,12 +237,17 @@ impl SortedSet {
     /// not depend on the shape of the tree, which can differ between replicas.
     pub fn member_partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let score_at = |rank| self.get_by_rank(rank).map(|(_, score)| score);
-        if self.is_listpack() || score_at(0) == score_at(self.len().saturating_sub(1)) {
-            return self.partition_point(|member, _| is_before(member));
+        match &self.repr {
+            Repr::Compact(compact) => {
+                compact.iter().take_while(|(member, _)| is_before(member)).count()
+            }
+            Repr::Large(large) if score_at(0) == score_at(self.len().saturating_sub(1)) => {
+                large.tree.partition_point(|element| is_before(large.members.bytes(element.id)))
+            }
+            Repr::Large(_) => tree::binary_search(0, self.len(), |rank| {
+                self.get_by_rank(rank).is_some_and(|(member, _)| is_before(member))
+            }),
         }
-        tree::binary_search(0, self.len(), |rank| {
-            self.get_by_rank(rank).is_some_and(|(member, _)| is_before(member))
-        })
     }
 
     /// Calls `visit` with the members of ranks `first..end`, ascending.

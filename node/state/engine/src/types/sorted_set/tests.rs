@@ -56,7 +56,7 @@ fn assert_matches_model(set: &SortedSet, model: &Model) {
         assert_eq!(set.score(member.as_bytes()), Some(*score));
         assert_eq!(set.get_by_rank(rank), Some((member.as_bytes(), *score)));
     }
-    let below = set.partition_point(|_, score| score < 0.0);
+    let below = set.partition_point(|score| score < 0.0);
     assert_eq!(below, model.iter().filter(|(score, _)| *score < 0.0).count());
 }
 
