@@ -4,13 +4,16 @@
 //! One shard of three nodes, with the clients spread over their standalone ports, is compared with a
 //! Redis primary that has two asynchronous replicas. Both log with `appendfsync no`.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::Result;
-use quoris_tests::client::RespConnection;
+use anyhow::{Result, ensure};
+use quoris_tests::client::{RespConnection, query};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
+use quoris_tests::ports::free_port_range;
+use quoris_tests::subprocess::cli;
 
 use crate::load::{self, Load, RequestKind};
 use crate::messages::{LIMITER, LIMITER_SCRIPT};
@@ -72,11 +75,45 @@ pub fn run(options: BenchOptions) -> Result<()> {
     Ok(())
 }
 
+/// Measures `standalone-spread` with three processes of four nodes, and prints the table.
+pub fn run_spread(options: BenchOptions) -> Result<()> {
+    const NODES: u16 = 4;
+    let [port, bus_port, standalone_port] = [NODES; 3].map(free_port_range);
+    let standalone = standalone_port.to_string();
+    // Leaders would otherwise follow the clients of one host.
+    let flags = ["--standalone-port", &standalone, "--cluster-balance-leaders", "no"];
+    let flags = [&flags[..], &servers::quoris_arguments(Durability::Log)].concat();
+    let mut hosts = [1, 2, 3].map(|host| Node::prepare_host(host, [port, bus_port], NODES, &flags));
+    hosts.iter_mut().for_each(Node::restart);
+    let [a, b, c] = hosts.each_ref().map(|host| host.address().to_string());
+    cli(&["create", "--yes", &a, &b, &c]).success();
+    let ports = (standalone_port..standalone_port + NODES)
+        .flat_map(|port| hosts.iter().map(move |host| SocketAddr::new(host.address().ip(), port)));
+    let ports: Vec<_> = ports.collect();
+    load::populate(ports[0], KEYS, 3)?;
+    report!("| ports | `standalone-spread` | GET req/s | SET req/s |\n|---|---|---|---|");
+    for (count, spread) in [(1, "no"), (1, "connection"), (3, "no"), (3, "connection"), (12, "no")]
+    {
+        let reply = query(ports[0], &format!("CONFIG SET standalone-spread {spread}"))?;
+        ensure!(reply.as_str() == Some("OK"), "CONFIG SET: {reply:?}");
+        let pids = hosts.iter().filter_map(Node::pid).collect();
+        let target = Target { addresses: ports[..count].to_vec(), pids };
+        let measure = |kind| {
+            let load = Load { kind, connections: 600, pipeline: 1, value_bytes: 3, keys: KEYS };
+            let round = |_| target.capacity(&load, Duration::from_millis(options.round_ms));
+            (0..options.rounds).map(round).collect::<Result<_>>().map(median)
+        };
+        let (get, set) = (measure(RequestKind::Get)?, measure(RequestKind::Set)?);
+        report!("| {count} | `{spread}` | {get:.0} | {set:.0} |");
+    }
+    Ok(())
+}
+
 impl Target {
     /// Returns the requests per second of CPU time of the busiest thread.
     fn capacity(&self, load: &Load, round: Duration) -> Result<f64> {
         let times = || self.pids.iter().flat_map(|pid| servers::thread_cpu_times(*pid));
-        let before: std::collections::BTreeMap<_, _> = times().collect();
+        let before: BTreeMap<_, _> = times().collect();
         let requests = load::run_spread(&self.addresses, load, round)?.requests;
         let used = times().filter_map(|(thread, time)| time.checked_sub(*before.get(&thread)?));
         // The CPU time includes the warm-up, which adds a fifth to the round.

@@ -77,16 +77,19 @@ fn compare(
     if redis.supports(case)? {
         clients.push(redis);
     }
-    let mut slowest = Duration::ZERO;
-    for client in &mut clients {
-        slowest = slowest.max(client.round(case, size, 1)?);
-    }
     let is_single = case.runs_once && (size.is_large() || case.needs_keys);
-    let count_max = if is_single { 1 } else { REQUESTS_MAX };
-    // Most of the time of one fast request is spent in system calls.
-    let mut count = (ROUND_CPU_TIME.div_duration_f64(slowest) as usize).clamp(1, count_max);
-    if slowest < ROUND_CPU_TIME / 100 {
-        count = count_max;
+    // The first request can be much slower than the others, so the count is found in steps.
+    let mut count = 1;
+    for _ in 0..if is_single { 0 } else { 3 } {
+        let mut slowest = Duration::ZERO;
+        for client in &mut clients {
+            slowest = slowest.max(client.round(case, size, count)?);
+        }
+        let fitting = ROUND_CPU_TIME.div_duration_f64(slowest) * count as f64;
+        count = (fitting as usize).clamp(1, REQUESTS_MAX);
+        if [1, REQUESTS_MAX].contains(&count) {
+            break;
+        }
     }
     let mut times = vec![Vec::new(); clients.len()];
     for _ in 0..options.rounds {

@@ -19,6 +19,7 @@
 //! - `commands`: the CPU time of every command on one node. `commands:PF,BIT` only prints the cases
 //!   that contain `PF` or `BIT`.
 //! - `capacity`: the CPU time of the busiest thread, with clients spread over three gateways
+//! - `spread`: the same with several nodes per process, for each `standalone-spread`
 //! - `collections`: collection commands on one node
 //! - `messages`: scripts, transactions, pub/sub and blocking commands on one node
 //! - `scripts`: expensive scripts on one node, and a job queue on three
@@ -96,7 +97,7 @@ fn main() -> Result<()> {
         }
     }
     if suites.is_empty() {
-        let all = "throughput commands capacity collections messages scripts idle standalone zones \
+        let all = "throughput commands capacity spread collections messages scripts idle standalone zones \
                    memory eviction snapshots catch-up migration failover features sustained \
                    transactions idle-cluster scale";
         suites = all.split_whitespace().map(str::to_owned).collect();
@@ -109,6 +110,7 @@ fn main() -> Result<()> {
             "throughput" => throughput::run(options, filter)?,
             "commands" => commands::run(options, filter)?,
             "capacity" => capacity::run(options)?,
+            "spread" => capacity::run_spread(options)?,
             "collections" => collections::run(options)?,
             "messages" => messages::run(options)?,
             "scripts" => scripts::run(options)?,

@@ -27,7 +27,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         "| server | duration | memory, relative to before | p50 | p99 | p99.9 | max |\n\
          |---|---|---|---|---|---|---|"
     );
-    for _ in 0..options.rounds.div_ceil(2) {
+    for _ in 0..options.rounds {
         measure_snapshot("Quoris", &servers::quoris_unpinned(Durability::Log), keys)?;
         measure_snapshot("Redis", &servers::redis_unpinned()?, keys)?;
     }
