@@ -86,13 +86,21 @@ pub async fn find_cluster_port(
     let identity = Identity::new(&info, info.get("run_id").cloned().unwrap_or_default());
     let found = Endpoint::seed(address);
     let connection = Connection::open(&found, connector).await;
-    let connection =
+    let mut connection =
         connection.map_err(|error| failure(&format!("is not a cluster port ({error})")))?;
     let actual = connection.identity();
     if actual.cluster != identity.cluster || (role == NodeRole::Target && *actual != identity) {
         return Err(failure(&format!("is not a cluster port, and {found} is another server")));
     }
-    *node = found;
+    // The node that owns a standalone port can pass a connection to another node of its process.
+    *node = match info.get("quoris_accepted_by").filter(|_| role == NodeRole::Target) {
+        Some(owner) => {
+            let view = connection.view().await?;
+            let member = view.members().find(|member| member.id == *owner);
+            member.ok_or_else(|| failure("belongs to a node that was removed"))?.endpoint()
+        }
+        None => found,
+    };
     Ok(())
 }
 

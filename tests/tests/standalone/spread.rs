@@ -118,6 +118,17 @@ fn commands_for_the_process_concern_the_node_to_which_the_client_has_connected()
 }
 
 #[test]
+fn cluster_cli_acts_on_the_node_that_owns_a_standalone_port() {
+    let host = Host::start(&["--standalone-spread", "connection"]);
+    host.wait_for_gateways(0, &[0, 1, 2]);
+    for _ in 0..3 {
+        let port = local(host.standalone_port).to_string();
+        let output = cli(&["drain", "--yes", "--undo", &port]).success();
+        assert!(output.contains(&local(host.port).to_string()), "{output}");
+    }
+}
+
+#[test]
 fn script_kill_reaches_a_script_across_shards_on_another_node() {
     let host = Host::start(&["--standalone-spread", "connection"]);
     let (mut looping, mut killer) = (host.client_on(1), host.client_on(2));

@@ -1,4 +1,4 @@
-//! Checks shard sizes, replica placement across failure domains, and leader balance.
+//! Checks shard sizes, and replica placement across failure domains.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,6 @@ pub fn check(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings: Vec<Finding> =
         shards.clone().filter_map(|(index, shard)| check_size(index, shard, status)).collect();
     findings.extend(shards.filter_map(|(index, shard)| check_placement(index, shard, status)));
-    findings.extend(check_leader_balance(status));
     findings.extend(check_persistence(status));
     findings
 }
@@ -80,37 +79,6 @@ fn check_placement(index: usize, shard: &Shard, status: &ClusterStatus) -> Optio
     )))
 }
 
-/// Leaders do most of a shard's work, and failovers can concentrate them on a few hosts.
-fn check_leader_balance(status: &ClusterStatus) -> Option<Finding> {
-    let host = |member: &Member| member.address.host.clone();
-    let mut leaders: BTreeMap<String, usize> =
-        status.view.members().map(|member| (host(member), 0)).collect();
-    for leader in status.view.shards.iter().filter_map(Shard::leader) {
-        *leaders.entry(host(leader)).or_default() += 1;
-    }
-    // Look for an in-sync follower on a host with at least two leaders fewer.
-    let transfers = status.view.shards.iter().filter_map(|shard| {
-        let busy = shard.leader()?;
-        let followers = shard.members.iter().filter(|member| status.is_replicating(&member.id));
-        let candidate = followers.min_by_key(|member| leaders[&host(member)])?;
-        let difference = leaders[&host(busy)] - leaders[&host(candidate)];
-        (difference >= 2).then_some((difference, busy, candidate))
-    });
-    let (_, busy, candidate) = transfers.max_by_key(|(difference, ..)| *difference)?;
-    let finding = Finding::advice(
-        format!(
-            "leaders are unbalanced: host {} leads {}, host {} leads {}",
-            busy.address.host,
-            pluralize(leaders[&host(busy)] as u64, "shard"),
-            candidate.address.host,
-            leaders[&host(candidate)]
-        ),
-        "Leaders do most of the work. A leadership transfer delays clients by a few \
-         milliseconds.",
-    );
-    Some(finding.with_fix(format_args!("failover {}", candidate.address)))
-}
-
 fn count_by_name(names: impl Iterator<Item = String>) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     names.for_each(|name| *counts.entry(name).or_default() += 1);
@@ -143,16 +111,5 @@ mod tests {
     fn host_holding_a_quorum_is_reported() {
         let actual = finding_lines(&check(&on_hosts(["a", "b", "c", "b", "b", "c"])));
         assert_eq!(actual, ["advice: shard B has 2 of its 3 nodes in host b"]);
-    }
-
-    #[test]
-    fn unbalanced_leaders_are_reported() {
-        let findings = check(&on_hosts(["a", "b", "c", "a", "b", "c"]));
-        assert_eq!(
-            finding_lines(&findings),
-            ["advice: leaders are unbalanced: host a leads 2 shards, host b leads 0"]
-        );
-        assert_eq!(findings[0].command.as_deref(), Some("cluster-cli failover b:7004"));
-        assert_eq!(check(&on_hosts(["a", "b", "c", "b", "a", "c"])), []);
     }
 }

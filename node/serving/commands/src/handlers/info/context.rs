@@ -25,6 +25,8 @@ pub(super) struct InfoContext<'a> {
     pub(super) is_leader: bool,
     /// The client uses the standalone port, on which the node appears as the only primary.
     pub(super) is_standalone: bool,
+    /// The node that owns the client's port, if it has passed the connection to this one.
+    pub(super) accepted_by: Option<quoris_topology::NodeId>,
     /// The master, for a client of `sentinel-replica-port`.
     pub(super) reported_master: Option<(String, u16)>,
     /// `Some` while the node is loading its data.
@@ -47,6 +49,7 @@ impl<'a> InfoContext<'a> {
             process,
             status: server.shard.status(),
             is_standalone: false,
+            accepted_by: None,
             reported_master: None,
             is_leader: server.shard.is_leader(),
             loading: server.shard.loading().status(&server.shard),

@@ -148,7 +148,13 @@ fn render_cluster(cx: &NodeCx<'_>, sections: &[&Section]) -> String {
 fn render_node(cx: &NodeCx<'_>, sections: impl IntoIterator<Item = &'static Section>) -> String {
     let is_standalone = cx.session.is_standalone();
     let reported_master = cx.gateway.reported_master(cx.session);
-    let cx = InfoContext { is_standalone, reported_master, ..InfoContext::collect(cx.server) };
+    let accepted_by = cx.session.endpoint.accepted_by;
+    let cx = InfoContext {
+        is_standalone,
+        accepted_by,
+        reported_master,
+        ..InfoContext::collect(cx.server)
+    };
     let mut out = InfoWriter::default();
     for section in sections {
         out.begin_section(section.title);

@@ -49,6 +49,7 @@ fields! { SERVER:
         if cx.is_standalone { ports.main_standalone() } else { ports.main() }
     },
     "quoris_standalone_port" => |cx| cx.gateway.ports.get().main_standalone(),
+    "quoris_accepted_by" => |cx| cx.accepted_by.map(|node| node.to_string()),
     "quoris_host_ports" => |cx| cx.config.process_ports().map(|ports| format!("{}-{}", ports.start(), ports.end())),
     "server_time_usec" => |cx| cx.now_us,
     "uptime_in_seconds" => |cx| cx.uptime_s(),

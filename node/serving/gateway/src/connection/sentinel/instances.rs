@@ -13,9 +13,9 @@ use crate::session::Endpoint;
 pub(super) struct Instance {
     pub(super) id: NodeId,
     /// Empty for a node that has not learned its own address, which can only be this one.
-    host: String,
+    pub(super) host: String,
     pub(super) status: GatewayStatus,
-    priority: u32,
+    pub(super) priority: u32,
     /// It has answered this node's last ping.
     pub(super) is_reachable: bool,
 }

@@ -26,8 +26,20 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Keeps this node's status and its choice of the master up to date. Runs until dropped.
 pub(crate) async fn monitor(gateway: Rc<Gateway>) {
+    let (mut term, mut term_start_ms) = (None, 0);
     loop {
         update(&gateway);
+        if let Some(status) = gateway.cluster.gateways.local().filter(|it| it.master.is_some()) {
+            let (local, now_ms) = (gateway.cluster.view.local_id(), gateway.clock.unix_ms());
+            if status.master != term {
+                (term, term_start_ms) = (status.master, now_ms);
+            } else if term.is_some_and(|term| term.node == local)
+                && let master @ Some(_) =
+                    election::yield_to_priority(&instances(&gateway), local, term_start_ms, now_ms)
+            {
+                set_status(&gateway, GatewayStatus { master, ..status });
+            }
+        }
         next_tick(CHECK_INTERVAL).await;
     }
 }
@@ -58,11 +70,6 @@ pub(crate) fn update(gateway: &Gateway) {
         instances.iter_mut().filter(|it| it.id == local).for_each(|it| it.status = status);
         (status.master, status.vote) =
             election::decide(&instances, local, || cluster.monitor.reaches_shard_quorum());
-        status.master = status.master.max(election::yield_to_priority(
-            &instances,
-            local,
-            gateway.clock.unix_ms(),
-        ));
     }
     set_status(gateway, status);
 }
