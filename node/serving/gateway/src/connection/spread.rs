@@ -46,7 +46,7 @@ pub(super) async fn pass_on<S: 'static>(
 pub(super) async fn serve_siblings(gateway: Rc<Gateway>, siblings: Siblings) {
     let (queue, mut handoffs) = mpsc::channel(gateway.instruments.process().handoff_queue_len());
     let publish = async {
-        let (mut had_script, mut topology_changes) = (false, gateway.cluster.view.changes());
+        let (mut was_busy, mut topology_changes) = (false, gateway.cluster.view.changes());
         loop {
             let (view, service) = (&gateway.cluster.view, &gateway.service);
             let has_script = service.running_script().is_some() || service.has_waiting_script();
@@ -57,10 +57,10 @@ pub(super) async fn serve_siblings(gateway: Rc<Gateway>, siblings: Siblings) {
                 id: view.local_id(),
                 cluster_id: view.cluster_id(),
                 queue: queue.clone(),
-                has_slow_script: has_script && had_script,
+                has_slow_script: has_script && was_busy,
                 updated_at: Instant::now(),
             }));
-            had_script = has_script;
+            was_busy = has_script;
             // A node that was removed must withdraw at once.
             tokio::select! {
                 () = next_tick(STATUS_INTERVAL) => {}

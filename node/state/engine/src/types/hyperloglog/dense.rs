@@ -78,8 +78,9 @@ pub(super) fn merge(registers: &[u8], union: &mut [u8]) {
         #[inline(always)]
         || {
             for (ours, theirs) in ours.iter_mut().zip(theirs) {
-                let (x, y) = (unpack(*ours), unpack(*theirs));
-                let [a, b, c, d] = [x[0].max(y[0]), x[1].max(y[1]), x[2].max(y[2]), x[3].max(y[3])];
+                let (left, right) = (unpack(*ours), unpack(*theirs));
+                let max = |index: usize| left[index].max(right[index]);
+                let [a, b, c, d] = [max(0), max(1), max(2), max(3)];
                 *ours = [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2];
             }
         },

@@ -114,8 +114,9 @@ impl<'a> Encoded<'a> {
             -0x8000_0000..0x8000_0000 => (0xf3, 4),
             _ => (0xf4, 8),
         };
-        let [a, b, c, d, e, f, g, h] = le_bytes;
-        Encoded { head: [kind, a, b, c, d, e, f, g, h], head_len: len + 1, tail: &[] }
+        let mut head = [kind; 9];
+        head[1..].copy_from_slice(&le_bytes);
+        Encoded { head, head_len: len + 1, tail: &[] }
     }
 
     #[inline]
