@@ -37,6 +37,7 @@ examples! {
     lock: "lock.py",
     rate_limit_fixed: "rate_limit_fixed.mjs",
     rate_limit_sliding: "rate_limit_sliding.mjs",
+    seen_urls: "seen_urls.py",
     session_store: "session_store.mjs",
     stream_pipeline: "stream_pipeline.py",
     unique_visitors: "unique_visitors.mjs",

@@ -17,13 +17,14 @@ const ELEMENTS_MAX: i64 = 10_000;
 
 /// For each type: its name, its length command, its read command, and whether element order is
 /// significant.
-const READ_COMMANDS: [(&str, &str, &[&str], bool); 6] = [
+const READ_COMMANDS: [(&str, &str, &[&str], bool); 7] = [
     ("string", "STRLEN", &["GET"], true),
     ("list", "LLEN", &["LRANGE", "0", "-1"], true),
     ("hash", "HLEN", &["HGETALL"], false),
     ("set", "SCARD", &["SMEMBERS"], false),
     ("zset", "ZCARD", &["ZRANGE", "0", "-1", "WITHSCORES"], true),
     ("stream", "XLEN", &["XRANGE", "-", "+"], true),
+    ("MBbloom--", "BF.CARD", &["BF.SCANDUMP", "0"], true),
 ];
 
 #[derive(Debug, Default)]

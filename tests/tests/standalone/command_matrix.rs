@@ -20,7 +20,7 @@ const DISRUPTIVE: [&str; 4] = ["shutdown", "cluster|drain", "cluster|failover", 
 const LAST_ON_CONNECTION: [&str; 3] = ["psync", "quit", "sync"];
 
 /// Creates a key for each command group. Other groups use the string.
-const KEYS: [(&str, &str); 8] = [
+const KEYS: [(&str, &str); 9] = [
     ("string", "SET {k}string 1"),
     ("list", "RPUSH {k}list 1 2 3 4 5 6 7 8 9 1 2 3 4 5 6 7 8 9 1 2 3 4 5 6 7 8 9"),
     ("set", "SADD {k}set 1 2 3"),
@@ -29,6 +29,7 @@ const KEYS: [(&str, &str); 8] = [
     ("stream", "XADD {k}stream * 1 1; XGROUP CREATE {k}stream 1 0"),
     ("geo", "GEOADD {k}geo 1 1 1"),
     ("hyperloglog", "PFADD {k}hyperloglog 1"),
+    ("bf", "BF.ADD {k}bf 1"),
 ];
 
 const WRITE: &[&str] = &["INCR", "{k}writes"];

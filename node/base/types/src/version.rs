@@ -15,6 +15,9 @@ pub const TRANSACTIONS: u32 = 2;
 /// their home was lost. Changes of colocation rules that move keys between shards.
 pub const SHARDING: u32 = 3;
 
+/// Bloom filters.
+pub const BLOOM_FILTERS: u32 = SHARDING;
+
 /// The oldest version of a cluster in which this release runs. Log entries, snapshots, backups and
 /// archives stay readable from [`FIRST`] on.
 pub const OLDEST: u32 = TRANSACTIONS;

@@ -78,6 +78,7 @@ fn setup_commands(group: Group, value: &str) -> Vec<String> {
         Group::SortedSet => &["ZADD k 1 x inf y -inf 1 0 v"],
         Group::Geo => &["GEOADD k 1 1 x 0 0 y 180 85 m1 1 0 v", "ZADD k inf 1 -1 members"],
         Group::HyperLogLog => &["PFADD k x y"],
+        Group::Bloom => &["BF.INSERT k CAPACITY 2 ITEMS x y v"],
         Group::List | Group::Generic => &["RPUSH k 1 2 v x"],
         _ => &["SET k v"],
     };
@@ -135,7 +136,7 @@ fn boundary_request(engine: &Engine, group: Group, rng: &mut Rng) -> Vec<String>
 
 /// The command group to test, chosen by seed. Streams are listed three times to test them more
 /// often.
-const GROUPS: [Group; 12] = [
+const GROUPS: [Group; 13] = [
     Group::Stream,
     Group::String,
     Group::Bitmap,
@@ -148,6 +149,7 @@ const GROUPS: [Group; 12] = [
     Group::Geo,
     Group::HyperLogLog,
     Group::Generic,
+    Group::Bloom,
 ];
 
 fn assert_dumps_restore(session: &mut Session, copy: &mut Session) {
@@ -201,7 +203,7 @@ fn assert_round_trips(session: &mut Session) {
 
 #[test]
 fn every_reachable_state_can_be_saved_and_loaded() {
-    for seed in seeds::range(0, 24) {
+    for seed in seeds::range(0, 26) {
         let (mut rng, mut history) = (Rng::new(seed), History(seed, Vec::new()));
         let (mut session, group) = (Session::new(1), GROUPS[seed as usize % GROUPS.len()]);
         run_line(&mut session, "quoris.setting proto-max-bulk-len 400000");
@@ -271,6 +273,36 @@ fn streams_with_deleted_entries_out_of_order_can_be_loaded_and_used() {
                 "{lines}"
             );
         }
+    }
+}
+
+#[test]
+fn large_bloom_filter_can_be_saved_and_migrated() {
+    let mut session = Session::new(1);
+    run_line(&mut session, "BF.RESERVE a 0.000001 2000 EXPANSION 100");
+    let items: Vec<String> = (0..3000).map(|number| number.to_string()).collect();
+    run_line(&mut session, &format!("BF.MADD a {}", items.join(" ")));
+    assert_eq!(run_line(&mut session, "BF.CARD a"), Reply::Integer(3000));
+    assert_round_trips(&mut session);
+}
+
+#[test]
+fn bloom_filter_that_exceeds_the_budget_changes_nothing() {
+    let mut session = Session::new(1);
+    session.limit = Some(LIMIT_BYTES);
+    let options = "CAPACITY 20 EXPANSION 32768 ERROR 1e-30 ITEMS";
+    let items = (0..20).map(|number| number.to_string()).collect::<Vec<_>>().join(" ");
+    for (line, fits, len) in [
+        ("BF.RESERVE a 0.01 1000000000".to_owned(), false, 0),
+        (format!("BF.INSERT a {options} x {items}"), false, 0),
+        (format!("BF.INSERT a {options} 0"), true, 1),
+        (format!("BF.MADD a x {items}"), false, 1),
+        (format!("BF.MADD a {items}"), true, 20),
+        ("BF.ADD a 0".to_owned(), true, 20),
+    ] {
+        let reply = run_line(&mut session, &line);
+        assert_eq!(reply.render().contains("OOM"), !fits, "{line}: {reply:?}");
+        assert_eq!(run_line(&mut session, "BF.CARD a"), Reply::Integer(len), "{line}");
     }
 }
 

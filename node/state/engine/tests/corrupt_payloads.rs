@@ -43,6 +43,7 @@ const VALUES: &[(&[&str], &str)] = &[
         "XINFO STREAM k FULL",
     ),
     (&["HSET k a 1 b 2", "HPEXPIREAT k 4102444800000 FIELDS 1 a"], "HGETALL k"),
+    (&["BF.INSERT k CAPACITY 2 ITEMS a b c"], "BF.MEXISTS k a b c d"),
 ];
 
 fn run_line(session: &mut Session, line: &str) -> Reply {

@@ -50,6 +50,7 @@ fn session_with_template(group: Group, shape: Shape) -> Session {
     let (mut session, text) = (Session::new(1), "0".repeat(shape.element_bytes));
     for index in 1..=shape.count {
         let line = match group {
+            Group::Bloom => format!("BF.INSERT template CAPACITY 6000000 ITEMS {index}"),
             Group::List => format!("RPUSH template {text}{index} x"),
             Group::Set => format!("SADD template {text}{index}"),
             Group::SortedSet => format!("ZADD template {index} {text}{index}"),
@@ -280,8 +281,15 @@ fn commands_without_denyoom_keep_no_memory_at_the_hard_limit() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-const TYPES: [Group; 6] =
-    [Group::String, Group::List, Group::Set, Group::SortedSet, Group::Hash, Group::Stream];
+const TYPES: [Group; 7] = [
+    Group::String,
+    Group::List,
+    Group::Set,
+    Group::SortedSet,
+    Group::Hash,
+    Group::Stream,
+    Group::Bloom,
+];
 
 #[test]
 fn large_value_loads_without_a_second_copy() {

@@ -315,7 +315,8 @@ impl Runner for Comparison<'_> {
 fn every_reply_matches_redis() {
     let clock = FrozenClock::compile();
     let (mut counts, mut failures) = (BTreeMap::<Check, usize>::new(), 0);
-    for path in script_paths() {
+    // The reference server is built without modules.
+    for path in script_paths().into_iter().filter(|path| !path.iter().any(|it| it == "bloom")) {
         let input = std::fs::read_to_string(&path).expect("failed to read the script");
         let mut comparison = Comparison::start(&clock, input.contains("IDLETIME"));
         let run = AssertUnwindSafe(|| goldenscript::generate(&mut comparison, &input));

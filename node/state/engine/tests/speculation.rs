@@ -234,6 +234,7 @@ fn session_with_collections(len: usize, padding: usize) -> Session {
         local element, name = 'e' .. n .. ('x'):rep(ARGV[3]), 'c' .. math.ceil(n / 10) \
         redis.call('RPUSH', 'list', element) \
         redis.call('SADD', 'set', element) \
+        redis.call('BF.ADD', 'bloom', element) \
         redis.call('ZADD', 'zset', n, element) \
         redis.call('HSET', 'hash', element, n) \
         redis.call('HSETEX', 'timed', 'EX', 60 + n, 'FIELDS', 1, element, n) \
@@ -268,6 +269,7 @@ fn write_to_collection(engine: &Engine, rng: &mut Rng) -> (&'static Command, Vec
         Group::SortedSet | Group::Geo => &["zset", "zset", "other"],
         Group::Hash => &["hash", "timed"],
         Group::Stream => &["stream"],
+        Group::Bloom => &["bloom", "bloom", "other"],
         _ => &["list", "set", "zset", "hash", "timed", "stream", "string", "other"],
     };
     let choose = |arg: &Arg, rng: &mut Rng| {
@@ -356,6 +358,7 @@ fn reversible_write_to_one_element_allocates_little() {
         "LREM list 1 e50000",
         "SADD set new",
         "SPOP set",
+        "BF.ADD bloom new",
         "ZADD zset 7 new",
         "ZINCRBY zset 5000 e7",
         "ZPOPMIN zset",

@@ -2,7 +2,7 @@
 
 import type { Bytes } from './bytes'
 import { call, runOnKey, type Key } from './keyspace'
-import { items, text, type Reply } from './reply'
+import { fields, items, text, type Reply } from './reply'
 
 /** The page size of a string, and the size limit for editing. The old and the new value must fit into one API request. */
 export const VALUE_BYTES_MAX = 64 << 10
@@ -105,10 +105,17 @@ export const DATA_TYPES: Record<string, DataType> = {
     columns: ['ID', 'Fields'],
     async read(key, cursor, count) {
       const entries = items(await call(key, 'XREVRANGE', cursor === '0' ? '+' : cursor, '-', 'COUNT', count + 1))
-      const rows = entries.map(items).map(([id, fields]) => ({ id: text(id), fields: pairs(items(fields)) }))
+      const rows = entries.map(items).map(([id, entry]) => ({ id: text(id), fields: pairs(items(entry)) }))
       return { rows: rows.slice(0, count), next: rows[count]?.id ?? null }
     },
     remove: (key, row) => call(key, 'XDEL', row.id),
     add: { inputs: ['Field', 'Value'], run: (key, values) => call(key, 'XADD', '*', ...values) },
+  },
+  'MBbloom--': {
+    lengthCommand: 'BF.CARD',
+    unit: ['item', 'items'],
+    columns: ['Property', 'Value'],
+    read: async (key) => ({ rows: Object.entries(fields(await call(key, 'BF.INFO'))).map(([id, value]) => ({ id, value: text(value ?? 'none') })), next: null }),
+    add: { inputs: ['Item'], run: (key, values) => call(key, 'BF.ADD', ...values) },
   },
 }

@@ -145,7 +145,9 @@ impl<F: Frontend> Service<F> {
             is_unbounded |= matches!(growth, MemoryGrowth::Unbounded);
             if growth.needs_budget(&args) {
                 match growth {
-                    MemoryGrowth::ExtendsString(_) | MemoryGrowth::AppendsToString => {
+                    MemoryGrowth::ExtendsString(_)
+                    | MemoryGrowth::AppendsToString
+                    | MemoryGrowth::Computed(_) => {
                         source_bytes += engine.estimate_growth(request.db, command, &args).max;
                     }
                     _ => unpredictable_count += 1,

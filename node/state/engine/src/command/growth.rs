@@ -51,6 +51,9 @@ pub enum MemoryGrowth {
     ExtendsString(fn(&Settings, &Args<'_>) -> Option<usize>),
     /// Appends argument 2 to the string at argument 1.
     AppendsToString,
+    /// Allocates at most the bytes that this function computes from the request and the value at
+    /// argument 1.
+    Computed(fn(Option<ValueRef<'_>>, &Args<'_>) -> usize),
     /// Stores a value as large as its largest source.
     CopiesSource,
     /// Stores or returns a selection from its sources.

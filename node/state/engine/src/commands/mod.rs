@@ -11,6 +11,7 @@
 mod abort;
 mod bitmaps;
 pub mod blocking;
+mod bloom;
 mod budget;
 pub mod copies;
 mod decimal;
@@ -44,6 +45,7 @@ use crate::command::{Args, Command, Run};
 /// The commands of each file of each family.
 static FAMILIES: &[&[&[Command]]] = &[
     bitmaps::FILES,
+    bloom::FILES,
     &[budget::COMMANDS],
     &[replication::COMMANDS],
     functions::FILES,

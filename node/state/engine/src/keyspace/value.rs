@@ -71,7 +71,7 @@ impl ValueRef<'_> {
             Self::Set(set) => set.encoding().name(),
             Self::SortedSet(set) => set.encoding(),
             Self::Hash(hash) => hash.encoding().name(),
-            Self::Boxed(boxed) => boxed.0.type_name(),
+            Self::Boxed(boxed) => boxed.0.encoding(),
         }
     }
 
@@ -113,7 +113,7 @@ impl ValueRef<'_> {
     }
 }
 
-/// A value type that an entry stores behind a pointer. Except for streams, the key is deleted when
+/// A value type that an entry stores behind a pointer. Except for boxed types, the key is deleted when
 /// its collection becomes empty.
 pub trait Collection: Sized + 'static {
     /// Downcasts a borrowed value.

@@ -5,6 +5,7 @@
 //! piece as either changes. Snapshots and the undo log rely on that: a clone copies at most one
 //! pointer per 64 elements, and a change to one element copies a bounded number of bytes.
 
+pub mod bloom;
 mod cow_map;
 mod encoding;
 mod expiry;
@@ -13,6 +14,7 @@ mod hash;
 pub mod hyperloglog;
 mod key_hasher;
 mod list;
+mod murmur;
 mod packed;
 mod prefetch;
 mod records;

@@ -97,13 +97,14 @@ impl Case {
 const ABSENT: &str = "absent";
 
 /// One key of each type, and the command that returns its number of elements.
-pub const KEYS: [(&str, &str); 6] = [
+pub const KEYS: [(&str, &str); 7] = [
     ("list", "LLEN"),
     ("set", "SCARD"),
     ("zset", "ZCARD"),
     ("hash", "HLEN"),
     ("stream", "XLEN"),
     ("string", "STRLEN"),
+    ("bloom", "BF.CARD"),
 ];
 
 /// A script that creates a template of each of [`KEYS`], with `ARGV[1]` elements.
@@ -119,6 +120,7 @@ pub const FILL: &str = "local size = tonumber(ARGV[1])
         redis.call('SADD', 'template:set', unpack(elements))
         redis.call('ZADD', 'template:zset', unpack(pairs))
         redis.call('HSET', 'template:hash', unpack(pairs))
+        redis.call('BF.INSERT', 'template:bloom', 'CAPACITY', 4 * size, 'ITEMS', unpack(elements))
     end
     redis.call('XGROUP', 'CREATE', 'template:stream', 'g', 0)
     redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', size / 2, 'STREAMS', 'template:stream', '>')";
@@ -147,6 +149,7 @@ pub fn cases(engine: &Engine, rng: &mut Rng) -> Vec<Case> {
             Group::SortedSet | Group::Geo => "zset",
             Group::Hash => "hash",
             Group::Stream => "stream",
+            Group::Bloom => "bloom",
             Group::String | Group::Bitmap | Group::HyperLogLog => "string",
             _ => "list",
         };
@@ -166,6 +169,7 @@ fn value(arg: &Arg, key: &'static str) -> Option<&'static str> {
         (ArgKind::Key, _) => key,
         _ if arg.token == Some("BLOCK") => "1",
         (_, "timeout") => "0.001",
+        (_, "error" | "error_rate") => "0.01",
         (ArgKind::UnixTime, _) => "9000000000000",
         (ArgKind::Integer, name) if name.contains("seconds") => "100000000",
         (ArgKind::String, "group") => "g",

@@ -12,7 +12,8 @@ use quoris_bus::Deadline;
 use quoris_bus::ProposeError;
 use quoris_cluster::Cluster;
 use quoris_config::PrincipalKind;
-use quoris_engine::acl::RuleFormat;
+use quoris_engine::acl::{RuleFormat, min_engine_version};
+use quoris_engine::version::UPGRADE_PENDING;
 use quoris_engine::{CommandError, Result};
 use quoris_gateway::session::Session;
 use quoris_gateway::users::{AclTable, record_key};
@@ -131,6 +132,10 @@ async fn propose(shard: &Shard, change: &Change, deadline: &Deadline) -> Result<
     else {
         unreachable!("only ACL changes are proposed here");
     };
+    let engine_version = cluster.view.topology().cluster_version();
+    if set.iter().any(|(_, rules)| min_engine_version(&rules.0) > engine_version) {
+        return Err(UPGRADE_PENDING);
+    }
     if !set.is_empty() {
         shard.admit_topology_change(bytes, record_memory(cluster, set))?;
     }

@@ -274,6 +274,8 @@ impl<F: Frontend> Service<F> {
                 total = total.saturating_add(bytes.saturating_mul(factor));
             } else if let MemoryGrowth::ExtendsString(len) = command.spec.growth {
                 bytes = bytes.max(len(engine.settings(), &args).unwrap_or(0) as u64);
+            } else if let MemoryGrowth::Computed(_) = command.spec.growth {
+                bytes = bytes.saturating_add(engine.estimate_growth(db, command, &args).max);
             }
             let db = command.target_database(&args).unwrap_or(db);
             sizes.extend(target.map(|index| ((db, args.get(index).to_vec()), bytes)));

@@ -208,3 +208,14 @@ fn format_denied(action: &str, name: &str, kind: &str) -> String {
 fn denied_option(name: &str) -> String {
     alloc::format!("ERR {name} option of SORT denied due to insufficient ACL permissions.")
 }
+
+#[test]
+fn rules_need_the_version_of_what_they_name() {
+    for (rules, is_new) in [
+        ("on ~bf.add +@all -@write +get +config|get (+@hash)", false),
+        ("-@all +@bloom", true),
+        ("+get (~a* -bf.add)", true),
+    ] {
+        assert_eq!(super::min_engine_version(rules.as_bytes()) > 0, is_new, "{rules}");
+    }
+}

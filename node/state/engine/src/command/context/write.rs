@@ -388,12 +388,18 @@ impl WriteCx<'_> {
     /// and change, after the change.
     #[inline]
     pub fn record_change(&mut self, key: &Key<'_>, class: EventClass, event: &'static str) {
+        self.record_change_without_event(key);
+        self.notify(class, event, key);
+    }
+
+    /// Like [`WriteCx::record_change`], for a type that has no keyspace notifications.
+    #[inline]
+    pub fn record_change_without_event(&mut self, key: &Key<'_>) {
         self.effects.changes += 1;
         if self.interests.touched {
             self.effects.list.push(Effect::Touched { db: self.db, key: key.bytes.to_vec() });
         }
         self.note_touched(key);
-        self.notify(class, event, key);
     }
 
     /// Executes a write command.

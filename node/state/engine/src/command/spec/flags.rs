@@ -116,6 +116,7 @@ named_bit_set! {
         CONNECTION = 18 => "connection";
         TRANSACTION = 19 => "transaction";
         SCRIPTING = 20 => "scripting";
+        BLOOM = 21 => "bloom";
     }
 }
 
@@ -133,6 +134,7 @@ pub enum Group {
     Geo,
     HyperLogLog,
     Stream,
+    Bloom,
     PubSub,
     Transactions,
     /// Scripts and functions.
@@ -156,6 +158,7 @@ impl Group {
             Self::Geo => "geo",
             Self::HyperLogLog => "hyperloglog",
             Self::Stream => "stream",
+            Self::Bloom => "bf",
             Self::PubSub => "pubsub",
             Self::Transactions => "transactions",
             Self::Scripting => "scripting",
@@ -178,6 +181,7 @@ impl Group {
             Self::Geo => Categories::GEO,
             Self::HyperLogLog => Categories::HYPERLOGLOG,
             Self::Stream => Categories::STREAM,
+            Self::Bloom => Categories::BLOOM,
             Self::Transactions => Categories::TRANSACTION,
             Self::Scripting => Categories::SCRIPTING,
             Self::Connection => Categories::CONNECTION,

@@ -16,6 +16,7 @@ use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::keyspace::rdb::{self, RdbError};
 use crate::keyspace::{Key, Value, ValueBuilder, ValueRef};
 use crate::types::{Encoding, Hash, HashLimits, SetLimits, SortedSetLimits};
+use crate::version::UPGRADE_PENDING;
 
 pub(super) const COMMANDS: &[Command] = &[DUMP, RESTORE, RESTORE_ASKING, RESTORE_CHUNKS];
 
@@ -196,6 +197,9 @@ fn decode_payload(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::LoadedVal
         RdbError::Version(_) | RdbError::Checksum => BAD_VERSION_OR_CHECKSUM,
         _ => BAD_DATA,
     })?;
+    if matches!(&loaded.value, Value::Boxed(boxed) if !cx.supports(boxed.0.min_engine_version())) {
+        return Err(UPGRADE_PENDING);
+    }
     let bytes_max = cx.element_bytes_max();
     if payload.len() > bytes_max && has_longer_element(&loaded.value, bytes_max) {
         return Err(OUT_OF_MEMORY);

@@ -2,10 +2,11 @@
 //!
 //! An entry's header has three bits for its type. Strings, lists, sets, sorted sets and hashes have
 //! tags of their own, because their commands must avoid a virtual call. Every other type is
-//! *boxed*: it implements [`BoxedType`] and lists its RDB type bytes in [`Boxed::for_rdb_type`].
+//! *boxed*: it implements [`BoxedType`] and lists its RDB types in [`Boxed::for_rdb_type`].
 //! Snapshots, `DUMP`, digests, slot migration, memory accounting, `COPY`, lazy freeing and
-//! defragmentation then work without further changes. [`stream`] is an example.
+//! defragmentation then work without further changes. [`bloom`] is a short example.
 
+mod bloom;
 pub(crate) mod stream;
 
 use alloc::boxed::Box;
@@ -13,15 +14,24 @@ use alloc::sync::Arc;
 use core::any::Any;
 use core::fmt::Debug;
 
-use crate::keyspace::rdb::{Dialect, Input, Output, RdbError, kind};
+use crate::keyspace::rdb::{Dialect, Input, Output, RdbError, kind, module};
 use crate::keyspace::{Collection, Value, ValueMut, ValueRef};
 use crate::types::Stream;
+use crate::types::bloom::BloomFilter;
 
 /// The interface of a boxed data type. Results that are not described as *local* must
 /// be equal on all replicas, because they can decide the outcome of a command.
 pub(crate) trait BoxedType: Any + Debug + Send {
-    /// The reply to `TYPE` and `OBJECT ENCODING`.
+    /// The reply to `TYPE`.
     fn type_name(&self) -> &'static str;
+
+    /// The reply to `OBJECT ENCODING`. The default is that of Redis's module types.
+    fn encoding(&self) -> &'static str {
+        "raw"
+    }
+
+    /// The engine version that introduced the type, or 0. `RESTORE` rejects it earlier.
+    fn min_engine_version(&self) -> u32;
 
     fn element_count(&self) -> usize;
 
@@ -124,15 +134,23 @@ impl Boxed {
         Self(Box::new(value))
     }
 
-    /// Returns an empty value of the boxed type that reads the RDB type `kind`, if there is one.
-    pub(crate) fn for_rdb_type(kind: u8) -> Option<Self> {
+    /// Returns an empty value of the boxed type that reads the RDB type `kind`. `encoding` is at the
+    /// start of the value or of a chunk, where a module's value has its type ID.
+    ///
+    /// # Errors
+    /// Fails if there is no such type, or if the ID is incomplete.
+    pub(crate) fn for_rdb_type(kind: u8, mut encoding: Input<'_>) -> Result<Self, RdbError> {
         match kind {
             kind::STREAM_5_0
             | kind::STREAM_7_0
             | kind::STREAM
             | kind::STREAM_8_6
-            | kind::STREAM_8_8 => Some(Self::new(Stream::default())),
-            _ => None,
+            | kind::STREAM_8_8 => Ok(Self::new(Stream::default())),
+            kind::MODULE | kind::MODULE_PRE_GA => match (kind, encoding.length()?) {
+                (kind::MODULE, bloom::TYPE_ID) => Ok(Self::new(BloomFilter::default())),
+                (_, type_id) => Err(RdbError::Module(module::ModuleName::from_type_id(type_id))),
+            },
+            _ => Err(RdbError::UnknownType(kind)),
         }
     }
 

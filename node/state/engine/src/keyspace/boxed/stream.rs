@@ -15,6 +15,14 @@ impl BoxedType for Stream {
         "stream"
     }
 
+    fn encoding(&self) -> &'static str {
+        "stream"
+    }
+
+    fn min_engine_version(&self) -> u32 {
+        0
+    }
+
     fn element_count(&self) -> usize {
         self.len() as usize
     }

@@ -198,8 +198,10 @@ pub(crate) fn load_first_chunk(
             Ok(Value::SortedSet(Box::new(require_non_empty(set)?)))
         }
         _ => {
-            let boxed = Boxed::for_rdb_type(kind).filter(|boxed| has_chunk_type(boxed, kind));
-            let mut boxed = boxed.ok_or(RdbError::UnknownType(kind))?;
+            let mut boxed = Boxed::for_rdb_type(kind, input.clone())?;
+            if !has_chunk_type(&boxed, kind) {
+                return Err(RdbError::UnknownType(kind));
+            }
             boxed.0.load_chunk(input)?;
             Ok(boxed.into_value())
         }

@@ -3,7 +3,6 @@
 use alloc::boxed::Box;
 
 use super::input::{Input, LengthForm, RdbString};
-use super::module::ModuleName;
 use super::{LoadedValue, RdbError, hash, kind, list, set, set_with_ttls, sorted_set};
 use crate::keyspace::boxed::Boxed;
 use crate::keyspace::{Collection, Content, Entry, StringRef, StringValue, Value, ValueBuilder};
@@ -42,11 +41,8 @@ pub(crate) fn load_value(
         | kind::SORTED_SET_LISTPACK => {
             Value::SortedSet(Box::new(sorted_set::load(kind, input, builder)?))
         }
-        kind::MODULE_PRE_GA | kind::MODULE => {
-            return Err(RdbError::Module(ModuleName::from_type_id(input.length()?)));
-        }
         _ => {
-            let mut boxed = Boxed::for_rdb_type(kind).ok_or(RdbError::UnknownType(kind))?;
+            let mut boxed = Boxed::for_rdb_type(kind, input.clone())?;
             boxed.0.load(kind, input)?;
             boxed.into_value()
         }

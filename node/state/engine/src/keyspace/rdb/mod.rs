@@ -18,6 +18,7 @@
 //!           2  set           20  set as a listpack
 //!           4  hash          16  hash as a listpack
 //!           5  sorted set    17  sorted set as a listpack
+//!           7  module value; see [`module`]
 //!          18  list as nodes, each either 1 │ one element, or 2 │ listpack
 //!          19  stream; module `stream` describes it and types 15, 21, 26 and 27
 //!          24  hash with TTLs: earliest expiration │ field count │ (TTL │ field │ value) …
@@ -66,7 +67,7 @@ mod list;
 mod listpack;
 mod load;
 mod lzf;
-mod module;
+pub(crate) mod module;
 mod output;
 mod partial;
 mod record;
@@ -261,7 +262,8 @@ pub(crate) fn restore(
     let mut input = Input::new(body);
     input.decompression_budget = limit;
     let kind = format.kind(input.byte()?)?;
-    if kind != kind::STRING {
+    // These values are stored and transferred in pieces, however long their strings are.
+    if !matches!(kind, kind::STRING | kind::MODULE) {
         input.expanded_bytes_max = element_bytes_max;
     }
     let loaded = load_value(kind, &mut input, builder)?;

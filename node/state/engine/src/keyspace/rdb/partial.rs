@@ -34,6 +34,7 @@ impl PartialValue {
     /// Reads the header of a value. Returns `None` if the value is small or its encoding cannot be
     /// resumed; the input is then in an unspecified position.
     pub(crate) fn begin(kind: u8, input: &mut Input<'_>, builder: &ValueBuilder) -> Option<Self> {
+        let start = input.clone();
         let earliest_ms = if matches!(kind, kind::HASH_TTL | kind::SET_TTL) {
             u64::from_le_bytes(input.array().ok()?)
         } else {
@@ -55,7 +56,7 @@ impl PartialValue {
                 Value::Hash(Box::new(builder.new_hash(Encoding::Hashtable)))
             }
             kind::SORTED_SET => Value::SortedSet(Box::default()),
-            _ => Boxed::for_rdb_type(kind)?.into_value(),
+            _ => Boxed::for_rdb_type(kind, start).ok()?.into_value(),
         };
         Some(PartialValue { kind, remaining, earliest_ms, value })
     }

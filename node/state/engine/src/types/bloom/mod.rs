@@ -1,0 +1,256 @@
+//! A scalable Bloom filter with the sizes and bit positions of Redis's, so that the two can exchange
+//! filters.
+//!
+//! A filter is a sequence of *layers*, each a plain Bloom filter of fixed capacity. Items go into the
+//! last layer. When that is full, the filter adds a larger one with half the error rate. The first
+//! layer has half of the requested rate, so the sum of all rates stays below it.
+//!
+//! Source: Almeida et al., "Scalable Bloom Filters", Information Processing Letters 101 (6), 2007.
+
+mod bits;
+mod chunks;
+
+#[cfg(test)]
+mod tests;
+
+use alloc::vec::Vec;
+use core::f64::consts::LN_2;
+
+pub(crate) use bits::{Bits, PAGE_BYTES};
+pub(crate) use chunks::{ChunkError, Header};
+
+use crate::types::murmur::{MULTIPLIER, murmur64a};
+
+/// (ln 2)², with the digits that Redis uses.
+const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
+
+/// Bounds the layers and the hash functions of a layer. An error rate can be halved only about 1,075
+/// times before it is zero.
+const COUNT_MAX: usize = 1100;
+/// Bounds the capacity and the bits of a layer, so that no sum over layers overflows.
+const SIZE_MAX: u64 = 1 << 40;
+
+/// The options that Redis stores with a filter: sizes are not rounded to powers of two, and hashes
+/// have 64 bits.
+const FORMAT_OPTIONS: u64 = 1 | 4;
+const NON_SCALING_OPTION: u64 = 8;
+
+/// The dimensions of a layer.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Shape {
+    /// The number of items with which the layer reaches `error_rate`.
+    pub capacity: u64,
+    pub error_rate: f64,
+    pub bits_per_item: f64,
+    pub hash_count: u64,
+    pub bit_count: u64,
+}
+
+impl Shape {
+    /// Returns the smallest layer with these properties, unless it exceeds the limits.
+    fn new(capacity: u64, error_rate: f64) -> Option<Shape> {
+        let bits_per_item = -libm::log(error_rate) / LN_2_SQUARED;
+        let hash_count = libm::ceil(LN_2 * bits_per_item) as u64;
+        let bit_count = ((capacity as f64 * bits_per_item) as u64).max(1);
+        let bit_count = bit_count.checked_next_multiple_of(64)?;
+        Some(Shape { capacity, error_rate, bits_per_item, hash_count, bit_count })
+            .filter(Shape::is_valid)
+    }
+
+    pub(crate) fn is_valid(&self) -> bool {
+        (1..=SIZE_MAX).contains(&self.capacity)
+            && (1..=SIZE_MAX).contains(&self.bit_count)
+            && self.bit_count.is_multiple_of(8)
+            && (1..=COUNT_MAX as u64).contains(&self.hash_count)
+            && self.error_rate > 0.0
+            && self.error_rate < 1.0
+    }
+
+    pub(crate) fn byte_len(&self) -> usize {
+        (self.bit_count / 8) as usize
+    }
+
+    /// The bits of an item, by double hashing.
+    fn positions(self, ItemHash(first, step): ItemHash) -> impl Iterator<Item = u64> {
+        (0..self.hash_count).map(move |n| first.wrapping_add(n.wrapping_mul(step)) % self.bit_count)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct ItemHash(u64, u64);
+
+impl ItemHash {
+    fn of(item: &[u8]) -> ItemHash {
+        let first = murmur64a(item, MULTIPLIER);
+        ItemHash(first, murmur64a(item, first))
+    }
+}
+
+/// How a filter grows when its last layer is full.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Scaling {
+    pub is_enabled: bool,
+    /// The capacity of a layer divided by that of the previous one.
+    pub expansion: u32,
+}
+
+impl Scaling {
+    /// Returns `None` for the options of a format that is not supported.
+    pub(crate) fn from_options(options: u64, expansion: u32) -> Option<Scaling> {
+        let is_enabled = options & NON_SCALING_OPTION == 0;
+        (options & !NON_SCALING_OPTION == FORMAT_OPTIONS)
+            .then_some(Scaling { is_enabled, expansion })
+    }
+
+    /// The options in Redis's formats.
+    pub(crate) fn options(self) -> u64 {
+        FORMAT_OPTIONS | if self.is_enabled { 0 } else { NON_SCALING_OPTION }
+    }
+
+    /// Returns the first layer of a filter whose false positives stay below `error_rate`.
+    pub(crate) fn first_shape(self, capacity: u64, error_rate: f64) -> Option<Shape> {
+        Shape::new(capacity, if self.is_enabled { error_rate / 2.0 } else { error_rate })
+    }
+
+    fn next_shape(self, last: &Shape, layer_count: usize) -> Result<Shape, Full> {
+        if !self.is_enabled {
+            return Err(Full::NonScaling);
+        }
+        let capacity = last.capacity.saturating_mul(self.expansion.into());
+        let shape = Shape::new(capacity, last.error_rate / 2.0);
+        shape.filter(|_| layer_count < COUNT_MAX).ok_or(Full::Limit)
+    }
+
+    /// The bytes of the layers that `count` more items need after `last`, which is full.
+    pub(crate) fn growth_bytes(self, mut last: Shape, mut count: u64) -> usize {
+        let mut bytes = 0;
+        while let (1.., Ok(next)) = (count, self.next_shape(&last, 0)) {
+            (bytes, count, last) =
+                (bytes + next.byte_len(), count.saturating_sub(next.capacity), next);
+        }
+        bytes
+    }
+}
+
+/// Why a filter takes no more items.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Full {
+    NonScaling,
+    /// The next layer would be too large, or its error rate zero.
+    Limit,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Layer {
+    pub shape: Shape,
+    /// At most the capacity.
+    pub len: u64,
+    pub bits: Bits,
+}
+
+impl Layer {
+    fn new(shape: Shape, len: u64) -> Layer {
+        Layer { shape, len, bits: Bits::zeroed(shape.byte_len()) }
+    }
+}
+
+/// A set without false negatives. It has no layer, or an incomplete one, only while it is loaded.
+#[derive(Clone, Debug, Default)]
+pub struct BloomFilter {
+    pub(crate) scaling: Scaling,
+    layers: Vec<Layer>,
+}
+
+impl BloomFilter {
+    pub(crate) fn new(scaling: Scaling, first: Shape) -> BloomFilter {
+        BloomFilter { scaling, layers: alloc::vec![Layer::new(first, 0)] }
+    }
+
+    pub(crate) fn layers(&self) -> &[Layer] {
+        &self.layers
+    }
+
+    pub(crate) fn last_layer_mut(&mut self) -> Option<&mut Layer> {
+        self.layers.last_mut()
+    }
+
+    /// Appends a layer, or returns false if there would be too many.
+    #[must_use]
+    pub(crate) fn push_layer(&mut self, layer: Layer) -> bool {
+        let has_room = self.layers.len() < COUNT_MAX;
+        if has_room {
+            self.layers.reserve_exact(1);
+            self.layers.push(layer);
+        }
+        has_room
+    }
+
+    /// The number of items that were new when they were added.
+    pub(crate) fn item_count(&self) -> u64 {
+        self.layers.iter().map(|layer| layer.len).sum()
+    }
+
+    pub(crate) fn capacity(&self) -> u64 {
+        self.layers.iter().map(|layer| layer.shape.capacity).sum()
+    }
+
+    /// The size of the bit arrays in bytes.
+    pub(crate) fn byte_len(&self) -> usize {
+        self.layers.iter().map(|layer| layer.shape.byte_len()).sum()
+    }
+
+    pub(crate) fn contains(&self, item: &[u8]) -> bool {
+        self.contains_hash(ItemHash::of(item))
+    }
+
+    /// Adds an item, and returns whether it was new.
+    ///
+    /// # Errors
+    /// Fails if a new item needs a layer that the filter cannot add.
+    pub(crate) fn add(&mut self, item: &[u8]) -> Result<bool, Full> {
+        let hash = ItemHash::of(item);
+        if self.contains_hash(hash) {
+            return Ok(false);
+        }
+        let last = self.last_layer();
+        if last.len >= last.shape.capacity {
+            let shape = self.scaling.next_shape(&last.shape, self.layers.len())?;
+            assert!(self.push_layer(Layer::new(shape, 0)));
+        }
+        let last = self.layers.last_mut().expect("a filter has a layer");
+        last.shape.positions(hash).for_each(|bit| last.bits.set(bit));
+        last.len += 1;
+        Ok(true)
+    }
+
+    /// An upper bound for the bytes of the layers that adding `items` creates.
+    pub(crate) fn growth_bytes<'a>(&self, items: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
+        let last = self.last_layer();
+        let room = last.shape.capacity - last.len;
+        if items.len() as u64 <= room || !self.scaling.is_enabled {
+            return 0;
+        }
+        let new_count = items.filter(|item| !self.contains(item)).count() as u64;
+        self.scaling.growth_bytes(last.shape, new_count.saturating_sub(room))
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let bits: usize = self.layers.iter().map(|layer| layer.bits.memory_bytes()).sum();
+        bits + self.layers.capacity() * size_of::<Layer>()
+    }
+
+    /// Moves the bits to new allocations.
+    pub(crate) fn reallocate(&mut self) {
+        self.layers.iter_mut().for_each(|layer| layer.bits = layer.bits.reallocated());
+    }
+
+    fn last_layer(&self) -> &Layer {
+        self.layers.last().expect("a filter has a layer")
+    }
+
+    /// The last layer is the largest, so it is searched first.
+    fn contains_hash(&self, hash: ItemHash) -> bool {
+        let mut layers = self.layers.iter().rev();
+        layers.any(|layer| layer.shape.positions(hash).all(|bit| layer.bits.get(bit)))
+    }
+}
