@@ -146,7 +146,7 @@ impl ValueBuilder {
             ValueRef::String(StringRef::Bytes(bytes)) => {
                 Value::String(StringValue::Bytes(bytes.to_vec()))
             }
-            ValueRef::List(list) => Value::List(Box::new(list.clone())),
+            ValueRef::List(list) => Value::List(Box::new(list.unshared_copy())),
             ValueRef::Set(set) => Value::Set(Box::new(set.clone())),
             ValueRef::Hash(hash) => Value::Hash(Box::new(hash.clone())),
             ValueRef::Boxed(boxed) => boxed.0.copy().into_value(),

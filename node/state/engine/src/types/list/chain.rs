@@ -34,6 +34,10 @@ impl Chain {
         Chain { chunks: Some(chunk).filter(|_| len > 0).into_iter().collect(), len, byte_len }
     }
 
+    pub fn unshared_copy(&self) -> Chain {
+        Chain { chunks: self.chunks.iter().cloned().collect(), ..*self }
+    }
+
     pub fn to_chunk(&self) -> Chunk {
         let mut merged = Chunk::default();
         self.chunks.iter().for_each(|chunk| merged.append(chunk));

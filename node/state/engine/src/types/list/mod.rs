@@ -253,6 +253,15 @@ impl List {
         equal.map(move |(step, _)| if from == End::Front { step } else { last - step })
     }
 
+    /// Returns a copy that shares no storage. `LREM` could otherwise allocate a whole list, although
+    /// it needs no memory budget.
+    pub fn unshared_copy(&self) -> List {
+        match &self.repr {
+            Repr::Listpack(_) => self.clone(),
+            Repr::Quicklist(chain) => List { repr: Repr::Quicklist(chain.unshared_copy().into()) },
+        }
+    }
+
     pub fn encoding(&self) -> Encoding {
         match &self.repr {
             Repr::Listpack(_) => Encoding::Listpack,
