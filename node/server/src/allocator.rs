@@ -59,9 +59,10 @@ pub fn release_address_space_if_limited() {
     {
         let mut arguments = env::args_os();
         let name = arguments.next().unwrap_or_default();
+        // This is the default threshold, above which freed memory is unmapped at once.
+        let options = "retain:false,oversize_threshold:8388608";
         // If this fails, the node runs with the default.
-        let _ =
-            Command::new(program).arg0(name).args(arguments).env(VARIABLE, "retain:false").exec();
+        let _ = Command::new(program).arg0(name).args(arguments).env(VARIABLE, options).exec();
     }
 }
 

@@ -255,6 +255,7 @@ impl List {
 
     /// Returns a copy that shares no storage. `LREM` could otherwise allocate a whole list, although
     /// it needs no memory budget.
+    #[must_use]
     pub fn unshared_copy(&self) -> List {
         match &self.repr {
             Repr::Listpack(_) => self.clone(),
