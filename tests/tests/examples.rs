@@ -35,6 +35,7 @@ examples! {
     leaderboard: "leaderboard.py",
     list_queue: "list_queue.mjs",
     lock: "lock.py",
+    product_catalog: "product_catalog.py",
     rate_limit_fixed: "rate_limit_fixed.mjs",
     rate_limit_sliding: "rate_limit_sliding.mjs",
     seen_urls: "seen_urls.py",

@@ -242,7 +242,7 @@ fn full_disk_stops_acknowledging_writes() {
 
 #[test]
 fn invalid_rdb_file_is_left_untouched() {
-    let module = b"REDIS0009\xfe\x00\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x00";
+    let module = b"REDIS0009\xfe\x00\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x04\x00";
     let table: [(&[u8], &[&str]); 3] = [
         (b"no dump at all", &["byte 0: malformed magic number"]),
         (b"REDIS0009\xfe\x00\x00\x01k\x05val", &["byte 11: unexpected end of data"]),

@@ -17,13 +17,15 @@ const ELEMENTS_MAX: i64 = 10_000;
 
 /// For each type: its name, its length command, its read command, and whether element order is
 /// significant.
-const READ_COMMANDS: [(&str, &str, &[&str], bool); 7] = [
+const READ_COMMANDS: [(&str, &str, &[&str], bool); 8] = [
     ("string", "STRLEN", &["GET"], true),
     ("list", "LLEN", &["LRANGE", "0", "-1"], true),
     ("hash", "HLEN", &["HGETALL"], false),
     ("set", "SCARD", &["SMEMBERS"], false),
     ("zset", "ZCARD", &["ZRANGE", "0", "-1", "WITHSCORES"], true),
     ("stream", "XLEN", &["XRANGE", "-", "+"], true),
+    // Redis changes the order of members when it removes one, so the texts can differ.
+    ("ReJSON-RL", "JSON.TYPE", &["JSON.TYPE", "$..*"], false),
     ("MBbloom--", "BF.CARD", &["BF.SCANDUMP", "0"], true),
 ];
 

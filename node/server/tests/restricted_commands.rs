@@ -128,8 +128,8 @@ fn acl_cat_lists_commands_of_category() {
     with_node(&[], async |server| {
         let mut client = Client::connect(&server).await;
         client.send(b"ACL CAT\r\n").await;
-        client.expect("*22\r\n").await;
-        for _ in 0..22 {
+        client.expect("*23\r\n").await;
+        for _ in 0..23 {
             client.read_bulk().await;
         }
         client.send(b"ACL CAT hyperloglog\r\n").await;

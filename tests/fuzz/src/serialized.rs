@@ -24,12 +24,13 @@ const JOB: [u8; 20] = [7; 20];
 const JOB_HEX: &str = "0707070707070707070707070707070707070707";
 
 /// For each type, commands that read and modify the whole value at `k`.
-const COMMANDS_BY_TYPE: [(&str, &str); 7] = [
+const COMMANDS_BY_TYPE: [(&str, &str); 8] = [
     ("string", "PFCOUNT k,PFADD k x,PFMERGE k k,BITCOUNT k,INCRBYFLOAT k 1,APPEND k x"),
     ("list", "LRANGE k 0 -1,LPOS k 1 RANK -1,LSET k -1 x,LINSERT k BEFORE x y,LREM k 0 a,LPOP k"),
     ("set", "SMEMBERS k,SSCAN k 0,SISMEMBER k 1,SADD k 7,SADD k x,SEXPIRE k 9 MEMBERS 1 x,SPOP k"),
     ("zset", "ZRANGE k 0 -1 WITHSCORES,ZLEXCOUNT k - +,ZINCRBY k 1 a,ZRANK k a,ZPOPMIN k"),
     ("hash", "HGETALL k,HTTL k FIELDS 1 a,HSET k x 1,HEXPIRE k 9 FIELDS 1 x,HDEL k a,HRANDFIELD k"),
+    ("ReJSON-RL", "JSON.GET k $..*,JSON.RESP k,JSON.ARRAPPEND k $..* 1,JSON.DEL k $.*"),
     ("MBbloom--", "BF.INFO k,BF.DEBUG k,BF.SCANDUMP k 0,BF.SCANDUMP k 1,BF.MEXISTS k a b"),
     (
         "stream",

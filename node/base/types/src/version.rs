@@ -18,6 +18,9 @@ pub const SHARDING: u32 = 3;
 /// Bloom filters.
 pub const BLOOM_FILTERS: u32 = SHARDING;
 
+/// JSON documents.
+pub const JSON: u32 = SHARDING;
+
 /// The oldest version of a cluster in which this release runs. Log entries, snapshots, backups and
 /// archives stay readable from [`FIRST`] on.
 pub const OLDEST: u32 = TRANSACTIONS;

@@ -28,8 +28,8 @@ const DOUBLES: &str = "inf -inf nan -0 0 1e308 -1e308 5e-324 1e4000 180 -180 85.
 const IDS: &str = "0-0 0-1 1-0 2-0 2-5 3-0 4-0 5-0 1-18446744073709551615 9223372036854775808-0 \
     18446744073709551615-18446744073709551614 18446744073709551615-18446744073709551615 \
     18446744073709551615-* > 0";
-const TEXTS: &str =
-    "i64 u63 i1 u8 #4294967295 [a (z - + m1 STORE STOREDIST STREAMS streams GET KEYS";
+const TEXTS: &str = "i64 u63 i1 u8 #4294967295 [a (z - + m1 STORE STOREDIST STREAMS streams GET KEYS \
+    \"s\" {\"x\":[null]}";
 /// The allocation budget of one request, in bytes.
 const LIMIT_BYTES: usize = 1 << 20;
 
@@ -79,6 +79,7 @@ fn setup_commands(group: Group, value: &str) -> Vec<String> {
         Group::Geo => &["GEOADD k 1 1 x 0 0 y 180 85 m1 1 0 v", "ZADD k inf 1 -1 members"],
         Group::HyperLogLog => &["PFADD k x y"],
         Group::Bloom => &["BF.INSERT k CAPACITY 2 ITEMS x y v"],
+        Group::Json => &[r#"JSON.SET k $ {"x":[1,2.5,"s",[true]],"y":{"z":1e308}}"#],
         Group::List | Group::Generic => &["RPUSH k 1 2 v x"],
         _ => &["SET k v"],
     };
@@ -136,7 +137,7 @@ fn boundary_request(engine: &Engine, group: Group, rng: &mut Rng) -> Vec<String>
 
 /// The command group to test, chosen by seed. Streams are listed three times to test them more
 /// often.
-const GROUPS: [Group; 13] = [
+const GROUPS: [Group; 14] = [
     Group::Stream,
     Group::String,
     Group::Bitmap,
@@ -150,6 +151,7 @@ const GROUPS: [Group; 13] = [
     Group::HyperLogLog,
     Group::Generic,
     Group::Bloom,
+    Group::Json,
 ];
 
 fn assert_dumps_restore(session: &mut Session, copy: &mut Session) {
@@ -203,7 +205,7 @@ fn assert_round_trips(session: &mut Session) {
 
 #[test]
 fn every_reachable_state_can_be_saved_and_loaded() {
-    for seed in seeds::range(0, 26) {
+    for seed in seeds::range(0, 28) {
         let (mut rng, mut history) = (Rng::new(seed), History(seed, Vec::new()));
         let (mut session, group) = (Session::new(1), GROUPS[seed as usize % GROUPS.len()]);
         run_line(&mut session, "quoris.setting proto-max-bulk-len 400000");
@@ -277,12 +279,15 @@ fn streams_with_deleted_entries_out_of_order_can_be_loaded_and_used() {
 }
 
 #[test]
-fn large_bloom_filter_can_be_saved_and_migrated() {
+fn large_bloom_filter_and_document_can_be_saved_and_migrated() {
     let mut session = Session::new(1);
     run_line(&mut session, "BF.RESERVE a 0.000001 2000 EXPANSION 100");
     let items: Vec<String> = (0..3000).map(|number| number.to_string()).collect();
     run_line(&mut session, &format!("BF.MADD a {}", items.join(" ")));
     assert_eq!(run_line(&mut session, "BF.CARD a"), Reply::Integer(3000));
+    let (items, text) = (items.join(".5,"), "é\\\"".repeat(100_000));
+    let documents = format!(r#"JSON.MSET b $ {{"a":[{items}],"s":"{text}"}} c $ "{text}""#);
+    assert_eq!(run_line(&mut session, &documents), Reply::Simple("OK".into()));
     assert_round_trips(&mut session);
 }
 

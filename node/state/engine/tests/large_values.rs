@@ -50,6 +50,8 @@ fn session_with_template(group: Group, shape: Shape) -> Session {
     let (mut session, text) = (Session::new(1), "0".repeat(shape.element_bytes));
     for index in 1..=shape.count {
         let line = match group {
+            Group::Json if index == 1 => r#"JSON.SET template $ {"x":[]}"#.to_owned(),
+            Group::Json => format!(r#"JSON.ARRAPPEND template .x "{text}""#),
             Group::Bloom => format!("BF.INSERT template CAPACITY 6000000 ITEMS {index}"),
             Group::List => format!("RPUSH template {text}{index} x"),
             Group::Set => format!("SADD template {text}{index}"),
@@ -198,6 +200,8 @@ generate_tests! {
     commands_on_a_hash_of_many_fields: Hash, MANY_ELEMENTS;
     commands_on_a_stream_of_long_entries: Stream, LONG_ELEMENTS;
     commands_on_a_stream_of_many_entries: Stream, MANY_ELEMENTS;
+    commands_on_a_bloom_filter: Bloom, LONG_ELEMENTS;
+    commands_on_a_document_of_long_strings: Json, LONG_ELEMENTS;
 }
 
 #[test]

@@ -24,7 +24,7 @@ Three differences apply to all commands:
 This page is generated from the command declarations, which are also the source of `COMMAND DOCS`.
 ";
 
-const GROUPS: [(Group, &str); 14] = [
+const GROUPS: [(Group, &str); 15] = [
     (Group::Generic, "Keys"),
     (Group::String, "Strings"),
     (Group::Bitmap, "Bitmaps"),
@@ -35,6 +35,7 @@ const GROUPS: [(Group, &str); 14] = [
     (Group::Geo, "Geospatial indexes"),
     (Group::HyperLogLog, "HyperLogLogs"),
     (Group::Stream, "Streams"),
+    (Group::Json, "JSON"),
     (Group::Bloom, "Bloom filters"),
     (Group::Scripting, "Scripts and functions"),
     (Group::Server, "Databases"),

@@ -316,7 +316,10 @@ fn every_reply_matches_redis() {
     let clock = FrozenClock::compile();
     let (mut counts, mut failures) = (BTreeMap::<Check, usize>::new(), 0);
     // The reference server is built without modules.
-    for path in script_paths().into_iter().filter(|path| !path.iter().any(|it| it == "bloom")) {
+    let is_module = |path: &std::path::Path| {
+        ["bloom", "json"].iter().any(|family| path.with_file_name("").ends_with(family))
+    };
+    for path in script_paths().into_iter().filter(|path| !is_module(path)) {
         let input = std::fs::read_to_string(&path).expect("failed to read the script");
         let mut comparison = Comparison::start(&clock, input.contains("IDLETIME"));
         let run = AssertUnwindSafe(|| goldenscript::generate(&mut comparison, &input));

@@ -235,6 +235,7 @@ fn session_with_collections(len: usize, padding: usize) -> Session {
         redis.call('RPUSH', 'list', element) \
         redis.call('SADD', 'set', element) \
         redis.call('BF.ADD', 'bloom', element) \
+        redis.call('JSON.ARRAPPEND', 'json', '.x', n) \
         redis.call('ZADD', 'zset', n, element) \
         redis.call('HSET', 'hash', element, n) \
         redis.call('HSETEX', 'timed', 'EX', 60 + n, 'FIELDS', 1, element, n) \
@@ -243,6 +244,7 @@ fn session_with_collections(len: usize, padding: usize) -> Session {
         redis.call('XREADGROUP', 'GROUP', 'g', name, 'STREAMS', 'stream', '>') end";
     let mut session = Session::new(1);
     session.run_line("XGROUP CREATE stream g 0 MKSTREAM", false);
+    session.run_line(r#"JSON.SET json $ '{"x":[]}'"#, false);
     for first in (1..=len).step_by(5000) {
         let last = len.min(first + 4999);
         let reply = session.run_line(&format!("EVAL \"{FILL}\" 0 {first} {last} {padding}"), false);
@@ -269,6 +271,7 @@ fn write_to_collection(engine: &Engine, rng: &mut Rng) -> (&'static Command, Vec
         Group::SortedSet | Group::Geo => &["zset", "zset", "other"],
         Group::Hash => &["hash", "timed"],
         Group::Stream => &["stream"],
+        Group::Json => &["json", "json", "other"],
         Group::Bloom => &["bloom", "bloom", "other"],
         _ => &["list", "set", "zset", "hash", "timed", "stream", "string", "other"],
     };
@@ -359,6 +362,7 @@ fn reversible_write_to_one_element_allocates_little() {
         "SADD set new",
         "SPOP set",
         "BF.ADD bloom new",
+        "JSON.NUMINCRBY json $.x[50000] 1",
         "ZADD zset 7 new",
         "ZINCRBY zset 5000 e7",
         "ZPOPMIN zset",

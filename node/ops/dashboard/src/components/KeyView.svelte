@@ -5,7 +5,7 @@
   import { DATA_TYPES, VALUE_BYTES_MAX, type DataType, type Row } from '../lib/data-types'
   import { formatBytes, formatCount, formatDuration } from '../lib/format'
   import type { ListedKey } from '../lib/key-search.svelte'
-  import { call, type Key } from '../lib/keyspace'
+  import { call, runOnKey, type Key } from '../lib/keyspace'
   import { Query } from '../lib/query.svelte'
   import { text, type Reply } from '../lib/reply'
   import ChangeDialog, { type Change } from './ChangeDialog.svelte'
@@ -34,7 +34,7 @@
     onload({ ...key, type, ttlMs })
     const dataType = DATA_TYPES[type]
     if (!dataType) return undefined
-    const length = Number(await call(key, dataType.lengthCommand))
+    const length = Number(await runOnKey(key, [dataType.lengthCommand, key.name].flat()))
     return { type, ttlMs, dataType, length, cursors: requested, ...(await dataType.read(key, requested.at(-1)!, pageSize, length)) }
   })
   const view = $derived(query.errorMessage ? null : query.value)
@@ -130,7 +130,7 @@
   <div class="row">
     {#if view}
       {#if view.dataType.add}<button onclick={() => (change = addRow(view.dataType))}>Add {view.dataType.unit[0]}</button>
-      {:else}<button disabled={view.length > view.rows[0]!.value!.length} onclick={() => (change = editRow(view.dataType, view.rows[0]!, name))}>Edit value</button>{/if}
+      {:else if view.type === 'string'}<button disabled={view.length > view.rows[0]!.value!.length} onclick={() => (change = editRow(view.dataType, view.rows[0]!, name))}>Edit value</button>{/if}
       <button onclick={() => (change = editTtl(view.ttlMs))}>Edit TTL</button>
     {/if}
     <button onclick={() => showPage(0)}>Reload</button>
@@ -153,12 +153,15 @@
               <td class="mono id">{@render cell(row.id)}</td>
               {#if row.fields}
                 <td class="mono">{#each row.fields as [field, value]}<div><span class="muted">{preview(field)}</span> {@render cell(value)}</div>{/each}</td>
-              {:else if row.value !== undefined}<td class="mono">{@render cell(row.value)}</td>{/if}
+              {:else if row.value !== undefined}<td class="mono">{@render cell(row.value)}</td>
+              {:else if dataType.update}<td class="muted">Too large to display</td>{/if}
               <td class="number actions">
-                {#if dataType.update}
+                {#if dataType.update && row.value !== undefined}
                   <button class="plain" title="Edit" aria-label="Edit {id}" disabled={row.value!.length > VALUE_BYTES_MAX} onclick={() => (change = editRow(dataType, row, `${name} › ${id}`))}><Icon name="edit" /></button>
                 {/if}
-                <button class="plain" title="Delete" aria-label="Delete {id}" onclick={() => (change = deleteRow(dataType, row, `${name} › ${id}`))}><Icon name="delete" /></button>
+                {#if dataType.remove}
+                  <button class="plain" title="Delete" aria-label="Delete {id}" onclick={() => (change = deleteRow(dataType, row, `${name} › ${id}`))}><Icon name="delete" /></button>
+                {/if}
               </td>
             </tr>
           {/each}

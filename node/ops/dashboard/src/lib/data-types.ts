@@ -13,7 +13,8 @@ export type Row = { id: Bytes; value?: Bytes; fields?: [Bytes, Bytes][] }
 type Page = { rows: Row[]; next: string | null }
 
 export type DataType = {
-  lengthCommand: string
+  /** A command, or a command and its subcommand. */
+  lengthCommand: string | string[]
   /** What the length counts, in the singular and the plural. */
   unit: [string, string]
   columns: string[]
@@ -37,6 +38,7 @@ const ZSET_REMOVE = `${IF_SCORE} redis.call('ZREM', key, id)`
 const LIST_UPDATE = `if redis.call('LINDEX', key, id) ~= old then return 0 end redis.call('LSET', key, id, new)`
 // Replaces the element with a unique marker and removes that. The first LREM fails early if the user may not run it.
 const LIST_REMOVE = `redis.call('LREM', key, 1, new) ${LIST_UPDATE} redis.call('LREM', key, 1, new)`
+const JSON_UPDATE = `if redis.call('JSON.GET', key) ~= old then return 0 end redis.call('JSON.SET', key, id, new)`
 
 const changeRow = (script: string, key: Key, row: Row, value: Bytes = '') =>
   runOnKey(key, ['EVAL', `local key, id, old, new = KEYS[1], unpack(ARGV) ${script} return 1`, '1', key.name, row.id, row.value!, value])
@@ -110,6 +112,13 @@ export const DATA_TYPES: Record<string, DataType> = {
     },
     remove: (key, row) => call(key, 'XDEL', row.id),
     add: { inputs: ['Field', 'Value'], run: (key, values) => call(key, 'XADD', '*', ...values) },
+  },
+  'ReJSON-RL': {
+    lengthCommand: ['JSON.DEBUG', 'MEMORY'],
+    unit: ['byte', 'bytes'],
+    columns: ['Path', 'Value'],
+    read: async (key, _cursor, _count, length) => ({ rows: [length > VALUE_BYTES_MAX ? { id: '$' } : { id: '$', value: text(await call(key, 'JSON.GET')) }], next: null }),
+    update: (key, row, value) => changeRow(JSON_UPDATE, key, row, value),
   },
   'MBbloom--': {
     lengthCommand: 'BF.CARD',

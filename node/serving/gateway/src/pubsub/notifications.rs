@@ -69,6 +69,7 @@ const fn keyspace_event_flag(class: EventClass) -> KeyspaceEvents {
         EventClass::Hash => KeyspaceEvents::HASH,
         EventClass::SortedSet => KeyspaceEvents::SORTED_SET,
         EventClass::Stream => KeyspaceEvents::STREAM,
+        EventClass::Module => KeyspaceEvents::MODULE,
         EventClass::Expired => KeyspaceEvents::EXPIRED,
         EventClass::Evicted => KeyspaceEvents::EVICTED,
         EventClass::New => KeyspaceEvents::NEW,

@@ -344,7 +344,7 @@ mod tests {
             &["SET", "a"][..],
             &["TRIMSLOTS", "RANGES", "1", "0", "16384"],
             &["quoris.verify"],
-            &["JSON.SET", "a"],
+            &["TS.ADD", "a"],
         ] {
             let error = CommandSplitter::default()
                 .feed(&command(args), &engine(), VERSION)

@@ -35,6 +35,8 @@ pub enum EventClass {
     SortedSet,
     /// `t`
     Stream,
+    /// `d`: a type that is a module in Redis.
+    Module,
     /// `x`: a key has expired.
     Expired,
     /// `e`: a key was evicted for memory.
@@ -46,8 +48,11 @@ pub enum EventClass {
 impl EventClass {
     /// The inverse of [`EventClass::letter`]. An unknown letter is generic.
     pub(crate) fn from_letter(letter: char) -> Self {
-        use EventClass::{Evicted, Expired, Generic, Hash, List, New, Set, SortedSet, Stream};
-        let classes = [Self::String, List, Set, Hash, SortedSet, Stream, Expired, Evicted, New];
+        use EventClass::{
+            Evicted, Expired, Generic, Hash, List, Module, New, Set, SortedSet, Stream,
+        };
+        let classes =
+            [Self::String, List, Set, Hash, SortedSet, Stream, Module, Expired, Evicted, New];
         classes.into_iter().find(|class| class.letter() == letter).unwrap_or(Generic)
     }
 
@@ -61,6 +66,7 @@ impl EventClass {
             Self::Hash => 'h',
             Self::SortedSet => 'z',
             Self::Stream => 't',
+            Self::Module => 'd',
             Self::Expired => 'x',
             Self::Evicted => 'e',
             Self::New => 'n',

@@ -24,6 +24,7 @@ mod geo;
 mod hashes;
 mod help;
 mod hyperloglogs;
+mod json;
 mod keys;
 mod lists;
 pub(crate) mod popping;
@@ -52,6 +53,7 @@ static FAMILIES: &[&[&[Command]]] = &[
     geo::FILES,
     hashes::FILES,
     hyperloglogs::FILES,
+    json::FILES,
     keys::FILES,
     lists::FILES,
     scripts::FILES,

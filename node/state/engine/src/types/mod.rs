@@ -12,6 +12,7 @@ mod expiry;
 pub mod geohash;
 mod hash;
 pub mod hyperloglog;
+pub mod json;
 mod key_hasher;
 mod list;
 mod murmur;

@@ -153,8 +153,10 @@ pub fn requests_for_all_writes(
     let mut commands = generate::commands(&harness.session.engine);
     commands.retain(|(_, command)| {
         // The reference servers are built without modules.
-        let is_data_command =
-            !matches!(command.spec.group, Group::Scripting | Group::Server | Group::Bloom);
+        let is_data_command = !matches!(
+            command.spec.group,
+            Group::Scripting | Group::Server | Group::Bloom | Group::Json
+        );
         let is_internal = command.spec.flags.has(Flags::INTERNAL);
         let is_propagated = !is_internal && command.spec.name != SKIPPED;
         matches!(command.run, Run::Write(..)) && is_data_command && is_propagated

@@ -27,7 +27,7 @@ const ALLOCATES_BY_KEY_SIZE: &[(&[&str], &str)] = &[
 
 /// The commands that may transfer a whole value between shards, apart from those.
 const TRANSFERS_BY_KEY_SIZE: &[(&[&str], &str)] =
-    &[(&["rename", "renamenx"], "it moves the value")];
+    &[(&["rename", "renamenx"], "it moves the value"), (&["json.mset"], "it runs on copies")];
 
 /// How a client sends a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl Case {
 const ABSENT: &str = "absent";
 
 /// One key of each type, and the command that returns its number of elements.
-pub const KEYS: [(&str, &str); 7] = [
+pub const KEYS: [(&str, &str); 8] = [
     ("list", "LLEN"),
     ("set", "SCARD"),
     ("zset", "ZCARD"),
@@ -105,11 +105,13 @@ pub const KEYS: [(&str, &str); 7] = [
     ("stream", "XLEN"),
     ("string", "STRLEN"),
     ("bloom", "BF.CARD"),
+    ("json", "JSON.ARRLEN"),
 ];
 
 /// A script that creates a template of each of [`KEYS`], with `ARGV[1]` elements.
 pub const FILL: &str = "local size = tonumber(ARGV[1])
     redis.call('SETRANGE', 'template:string', 8 * size - 1, 'x')
+    redis.call('JSON.SET', 'template:json', '$', '[' .. ('[1],'):rep(size - 1) .. '1]')
     for first = 1, size, 1000 do
         local elements, pairs = {}, {}
         for n = first, math.min(first + 999, size) do
@@ -150,6 +152,7 @@ pub fn cases(engine: &Engine, rng: &mut Rng) -> Vec<Case> {
             Group::Hash => "hash",
             Group::Stream => "stream",
             Group::Bloom => "bloom",
+            Group::Json => "json",
             Group::String | Group::Bitmap | Group::HyperLogLog => "string",
             _ => "list",
         };
@@ -170,6 +173,9 @@ fn value(arg: &Arg, key: &'static str) -> Option<&'static str> {
         _ if arg.token == Some("BLOCK") => "1",
         (_, "timeout") => "0.001",
         (_, "error" | "error_rate") => "0.01",
+        (_, "path") => "$[1]",
+        _ if arg.token == Some("MINID") => "MAXLEN",
+        (_, "threshold") => "99990",
         (ArgKind::UnixTime, _) => "9000000000000",
         (ArgKind::Integer, name) if name.contains("seconds") => "100000000",
         (ArgKind::String, "group") => "g",

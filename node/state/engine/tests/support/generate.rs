@@ -23,6 +23,8 @@ const PATTERNS: [&str; 5] = ["*", "*", "*->x", "#", "[a-c]*"];
 /// A small set of stream IDs and special ID arguments.
 const IDS: [&str; 12] =
     ["1-1", "1-2", "2", "3-0", "5-*", "*", "1700000000000-0", "0", "$", "-", "+", "(2"];
+const PATHS: [&str; 10] =
+    ["$", "$", ".", "$.x", ".y", "$..*", "$.x[-1]", "$.x[1:]", "$..[?(@>1)]", "$["];
 const GROUPS: [&str; 2] = ["g", "h"];
 const DOUBLES: [&str; 6] = ["0", "1", "-1.5", "2.25", "1e10", "(3"];
 
@@ -104,6 +106,7 @@ fn string_candidates(name: &str) -> &'static [&'static str] {
         "id" | "start" | "end" | "last-id" | "lastid" | "max-deleted-id" | "threshold" => &IDS,
         "group" | "consumer" => &GROUPS,
         "min-idle-time" => &INTEGERS,
+        "path" => &PATHS,
         _ => &TEXTS,
     }
 }

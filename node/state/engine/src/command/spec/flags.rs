@@ -117,6 +117,7 @@ named_bit_set! {
         TRANSACTION = 19 => "transaction";
         SCRIPTING = 20 => "scripting";
         BLOOM = 21 => "bloom";
+        JSON = 22 => "json";
     }
 }
 
@@ -135,6 +136,7 @@ pub enum Group {
     HyperLogLog,
     Stream,
     Bloom,
+    Json,
     PubSub,
     Transactions,
     /// Scripts and functions.
@@ -159,6 +161,7 @@ impl Group {
             Self::HyperLogLog => "hyperloglog",
             Self::Stream => "stream",
             Self::Bloom => "bf",
+            Self::Json => "json",
             Self::PubSub => "pubsub",
             Self::Transactions => "transactions",
             Self::Scripting => "scripting",
@@ -182,6 +185,7 @@ impl Group {
             Self::HyperLogLog => Categories::HYPERLOGLOG,
             Self::Stream => Categories::STREAM,
             Self::Bloom => Categories::BLOOM,
+            Self::Json => Categories::JSON,
             Self::Transactions => Categories::TRANSACTION,
             Self::Scripting => Categories::SCRIPTING,
             Self::Connection => Categories::CONNECTION,

@@ -7,6 +7,7 @@
 //! defragmentation then work without further changes. [`bloom`] is a short example.
 
 mod bloom;
+mod json;
 pub(crate) mod stream;
 
 use alloc::boxed::Box;
@@ -18,6 +19,7 @@ use crate::keyspace::rdb::{Dialect, Input, Output, RdbError, kind, module};
 use crate::keyspace::{Collection, Value, ValueMut, ValueRef};
 use crate::types::Stream;
 use crate::types::bloom::BloomFilter;
+use crate::types::json::Document;
 
 /// The interface of a boxed data type. Results that are not described as *local* must
 /// be equal on all replicas, because they can decide the outcome of a command.
@@ -148,6 +150,7 @@ impl Boxed {
             | kind::STREAM_8_8 => Ok(Self::new(Stream::default())),
             kind::MODULE | kind::MODULE_PRE_GA => match (kind, encoding.length()?) {
                 (kind::MODULE, bloom::TYPE_ID) => Ok(Self::new(BloomFilter::default())),
+                (kind::MODULE, json::TYPE_ID) => Ok(Self::new(Document::default())),
                 (_, type_id) => Err(RdbError::Module(module::ModuleName::from_type_id(type_id))),
             },
             _ => Err(RdbError::UnknownType(kind)),

@@ -51,10 +51,11 @@ impl Integers {
 
     /// Returns the index of `value`.
     pub fn find(&self, value: i64) -> Option<usize> {
-        with!(self, vector => {
-            let value = value.try_into().ok()?;
-            vector.iter().position(|&found| found == value)
-        })
+        fn find<T: TryFrom<i64> + PartialEq>(vector: &[T], value: i64) -> Option<usize> {
+            let value = T::try_from(value).ok()?;
+            vector.iter().position(|found| *found == value)
+        }
+        with!(self, vector => find(vector, value))
     }
 
     /// Appends an integer that must not be present.
