@@ -151,16 +151,15 @@ fn targets<'a>(
         }
         if matches.len() > 1 && matches.len() * value_bytes > 2 * TEXT_BYTES_MAX {
             Err(JsonError::TooLarge)
-        } else if matches.len() > MATCHES_MAX || bytes > budget {
+        } else if matches.len() > MATCHES_MAX || matches.len() > 1 && bytes > budget {
             Err(JsonError::TooManyMatches)
         } else {
             Ok(())
         }
     });
-    if bytes + matches.len().saturating_sub(1) * value_bytes > budget {
-        return Err(OUT_OF_MEMORY);
-    }
-    Ok(result.map(|()| matches)?)
+    result?;
+    let fits = matches.len().saturating_sub(1) * value_bytes <= budget;
+    if fits { Ok(matches) } else { Err(OUT_OF_MEMORY) }
 }
 
 /// Checks and applies changes of an existing document, and returns their number.

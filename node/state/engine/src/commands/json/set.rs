@@ -8,7 +8,7 @@ use quoris_resp::Writer;
 
 use super::{
     INDEX_OUT_OF_BOUNDS, KEY, MATCH_BYTES, NO_KEY, PATH, check_arity, commit, document,
-    growing_spec, path, spec, targets,
+    growing_spec, no_such_path, path, spec, targets,
 };
 use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
@@ -318,7 +318,9 @@ fn mset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
             None => document(cx.value(&cx.key(&args, index)))?.cloned(),
         };
         let document = if let Some(mut document) = current {
-            let changes = request.plan(cx, &document)?.unwrap_or_default().check(&document)?;
+            let changes = request.plan(cx, &document)?;
+            let changes =
+                changes.ok_or_else(|| no_such_path(&request.path.text, ""))?.check(&document)?;
             growth_bytes +=
                 changes.growth_bytes.saturating_sub(2 * args.get(index + 2).len() + MATCH_BYTES);
             cx.check_transient([growth_bytes].into_iter())?;

@@ -19,11 +19,13 @@ type Visit<'v, 'a> = &'v mut dyn FnMut(&[u32], View<'a>) -> Result;
 
 /// The budget is a constant plus a multiple of the document's length, up to a few seconds of work.
 const STEPS_MIN: usize = 1 << 22;
-const STEPS_PER_BYTE: usize = 64;
+const STEPS_PER_BYTE: usize = 256;
 const STEPS_MAX: usize = 1 << 27;
 /// The bytes that one step scans or compares.
 const BYTES_PER_STEP: usize = 32;
 
+/// The states of a regular expression that one step advances by a byte. All of them can be active.
+const STATES_PER_STEP: usize = 4;
 const REGEX_BYTES_MAX: usize = 1 << 20;
 const REGEX_CACHE_LEN: usize = 8;
 
@@ -224,7 +226,7 @@ impl<'a> Search<'a> {
             None => self.compile(pattern)?,
         };
         let states = self.regexes[index].1.as_ref().map_or(0, |it| it.0.get_nfa().states().len());
-        self.spend(text.len() * (1 + states / BYTES_PER_STEP))?;
+        self.spend(text.len() * (1 + states / STATES_PER_STEP))?;
         Ok(self.regexes[index].1.as_mut().is_some_and(|(vm, cache)| vm.is_match(cache, text)))
     }
 
