@@ -97,8 +97,8 @@ fn replica_keeps_expired_key_until_master_decides() {
     propagate(&mut master, &["PERSIST", "k"]);
     wait_for_reply(node, "EXISTS k", "1");
 
-    propagate(&mut master, &["JSON.SET", "k", "$", "1"]);
-    wait_for_reply(node, "INFO", "an unknown command, \"JSON.SET\"");
+    propagate(&mut master, &["TS.ADD", "k", "1", "1"]);
+    wait_for_reply(node, "INFO", "an unknown command, \"TS.ADD\"");
     assert_eq!(query_text(node, "GET k"), "v");
 }
 
