@@ -327,11 +327,13 @@ fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
     limits.min()
 }
 
+#[expect(unsafe_code, reason = "the page size of rustix crashes under Valgrind")]
 fn rss_bytes() -> u64 {
     // The kernel formats this file much faster than `status`.
     let text = fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
-    pages.unwrap_or(0) * rustix::param::page_size() as u64
+    // SAFETY: `sysconf` has no preconditions.
+    pages.unwrap_or(0) * unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64
 }
 
 /// The memory of the machine when it was first requested, as Redis reports it.
