@@ -127,6 +127,8 @@ for (const [create, changes, read, expected] of [
   ["ZADD 0.1 a 2 b", [["Edit a", ["9"]], ["Delete b", []], ["Add member", ["c", "5"]]], "ZRANGE 0 -1", ["c", "a"]],
   ["ZADD -inf a 1e20 b", [["Edit a", ["1"]], ["Delete b", []]], "ZRANGE 0 -1 WITHSCORES", ["a", "1"]],
   ["XADD 1-1 a 1", [["Add entry", ["b", "2"]], ["Delete 1-1", []]], "XLEN", 1],
+  ['JSON.SET $ {"a":1}', [["Edit $", ['{"a": [2]}']]], "JSON.GET", '{"a":[2]}'],
+  ["BF.ADD a", [["Add item", ["b"]]], "BF.CARD", 2],
 ]) {
   for (const line of ["DEL", create, `EXPIREAT ${EXPIRES_AT}`]) await call(line);
   await open(key);
