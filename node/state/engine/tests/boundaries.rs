@@ -312,6 +312,20 @@ fn bloom_filter_that_exceeds_the_budget_changes_nothing() {
 }
 
 #[test]
+fn json_limits_apply_to_restore_and_to_all_paths_of_a_request() {
+    let mut session = Session::new(1);
+    let text = [&b"\""[..], &vec![b'x'; 64 << 20], b"\""].concat();
+    let header = b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x80";
+    let value = [&header[..], &(text.len() as u32).to_be_bytes(), &text, b"\0"].concat();
+    let reply = session.call(&[b"RESTORE", b"a", b"0", &with_footer(value, 10)]);
+    assert!(reply.render().contains("64 MiB"), "{reply:?}");
+
+    run_line(&mut session, "JSON.SET a $ [0]");
+    let reply = run_line(&mut session, &format!("JSON.MSET{}", " a $..* 1".repeat(100)));
+    assert!(reply.render().contains("too complex"), "{reply:?}");
+}
+
+#[test]
 fn checker_rejects_corrupt_records_and_skips_oversized_ones() {
     // A set with a repeated member.
     let corrupt = b"\x02\x01k\x02\x01a\x01a";

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use quoris_resp::Writer;
 
-use super::{KEY, PATH, check_arity, document, no_such_path, path, select, spec};
+use super::{KEY, PATH, SEARCHES_MAX, check_arity, document, no_such_path, path, select, spec};
 use crate::command::context::ReadCx;
 use crate::command::spec::{AcrossShards, KeyMerge, ReplySize, string};
 use crate::command::{Args, Command, Run};
@@ -44,9 +44,6 @@ const RESP: Command = Command {
         .reply_size(ReplySize::Value),
     run: Run::Read(resp),
 };
-
-/// Each path that can have several matches has its own budget, so their number is limited.
-const SEARCHES_MAX: usize = 64;
 
 /// Formats values within a size limit.
 #[derive(Default)]

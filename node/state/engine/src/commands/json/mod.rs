@@ -26,7 +26,9 @@ use crate::command::spec::{Arg, Flags, Group, Spec, key, string};
 use crate::command::{Args, Command};
 use crate::error::{CommandError, OUT_OF_MEMORY, REPLY_TOO_LARGE, Result};
 use crate::keyspace::{Collection as _, Key, ValueRef};
-use crate::types::json::{Changes, Document, JsonError, Kind, Path, TEXT_BYTES_MAX, View};
+use crate::types::json::{
+    Changes, Document, JsonError, Kind, Path, TEXT_BYTES_MAX, TOO_LARGE, View,
+};
 
 pub(super) const FILES: &[&[Command]] =
     &[arrays::COMMANDS, get::COMMANDS, query::COMMANDS, scalars::COMMANDS, set::COMMANDS];
@@ -38,6 +40,9 @@ const PATH: Arg = string("path");
 const MATCH_BYTES: usize = 256;
 /// The most matches of one write.
 const MATCHES_MAX: usize = 1 << 20;
+/// Each path that can have several matches has its own budget, so a request may search the same
+/// documents only this many times.
+const SEARCHES_MAX: usize = 64;
 
 /// Redis sends this text without an error code.
 const NOT_JSON: CommandError = CommandError::fixed("Existing key has wrong Redis type");
@@ -50,7 +55,7 @@ impl From<JsonError> for CommandError {
         CommandError::fixed(match error {
             JsonError::Syntax(text) => return CommandError::text(text),
             JsonError::TooDeep => "ERR recursion limit exceeded",
-            JsonError::TooLarge => "ERR a JSON document must not exceed 64 MiB",
+            JsonError::TooLarge => TOO_LARGE,
             JsonError::TooComplex => {
                 "ERR the path is too complex; simplify it or split the request"
             }

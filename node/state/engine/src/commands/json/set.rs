@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use quoris_resp::Writer;
 
 use super::{
-    INDEX_OUT_OF_BOUNDS, KEY, MATCH_BYTES, NO_KEY, PATH, check_arity, commit, document,
-    growing_spec, no_such_path, path, spec, targets,
+    INDEX_OUT_OF_BOUNDS, KEY, MATCH_BYTES, NO_KEY, PATH, SEARCHES_MAX, check_arity, commit,
+    document, growing_spec, no_such_path, path, spec, targets,
 };
 use crate::command::context::{Expiry, WriteCx};
 use crate::command::effects::EventClass;
@@ -18,7 +18,9 @@ use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, Result, SYNTAX};
 use crate::keyspace::Key;
 use crate::keyspace::boxed::Boxed;
-use crate::types::json::{Changes, Document, Edit, Kind, Member, Node, Number, Path, Slot, View};
+use crate::types::json::{
+    Changes, Document, Edit, JsonError, Kind, Member, Node, Number, Path, Slot, View,
+};
 
 pub(super) const COMMANDS: &[Command] = &[CLEAR, DEL, FORGET, MERGE, MSET, SET];
 
@@ -309,9 +311,14 @@ fn mset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     if args.len() % 3 != 1 {
         return Err(CommandError::arity(MSET.spec.name));
     }
-    let (mut documents, mut growth_bytes) = (BTreeMap::new(), 0);
+    let (mut documents, mut growth_bytes, mut repeated_count) = (BTreeMap::new(), 0, 0);
     for index in (1..args.len()).step_by(3) {
         let path = Path::parse(args.get(index + 1))?;
+        repeated_count +=
+            usize::from(path.slot().is_none() && documents.contains_key(args.get(index)));
+        if repeated_count > SEARCHES_MAX {
+            return Err(JsonError::TooComplex.into());
+        }
         let request = Store::new(path, Node::parse(args.get(index + 2))?);
         let current = match documents.remove(args.get(index)) {
             Some((_, document)) => Some(document),

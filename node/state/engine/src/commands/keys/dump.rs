@@ -197,8 +197,11 @@ fn decode_payload(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::LoadedVal
         RdbError::Version(_) | RdbError::Checksum => BAD_VERSION_OR_CHECKSUM,
         _ => BAD_DATA,
     })?;
-    if matches!(&loaded.value, Value::Boxed(boxed) if !cx.supports(boxed.0.min_engine_version())) {
-        return Err(UPGRADE_PENDING);
+    if let Value::Boxed(boxed) = &loaded.value {
+        if !cx.supports(boxed.0.min_engine_version()) {
+            return Err(UPGRADE_PENDING);
+        }
+        boxed.0.limit_error().map_or(Ok(()), |text| Err(CommandError::fixed(text)))?;
     }
     let bytes_max = cx.element_bytes_max();
     if payload.len() > bytes_max && has_longer_element(&loaded.value, bytes_max) {

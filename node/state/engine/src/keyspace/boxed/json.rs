@@ -4,7 +4,7 @@
 //!
 //! A migration chunk is the type ID, whether it is the last, and a piece of the text. Until the last
 //! one arrives, the target's value is an array of the pieces as strings, which a snapshot can save.
-//! Quoting can double their length, so a loaded document may be twice as large as a command allows.
+//! Quoting can double their length, so one in a snapshot may be twice as large as a command allows.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -13,7 +13,7 @@ use quoris_types::version::JSON;
 
 use super::{Boxed, BoxedType, Cursor, Purpose};
 use crate::keyspace::rdb::{Input, Output, RdbError, kind, module};
-use crate::types::json::{Document, JsonError, Member, Node, TEXT_BYTES_MAX, quote};
+use crate::types::json::{Document, JsonError, Member, Node, TEXT_BYTES_MAX, TOO_LARGE, quote};
 
 const TYPE_NAME: &str = "ReJSON-RL";
 pub(super) const TYPE_ID: u64 = module::type_id(TYPE_NAME, 3);
@@ -27,6 +27,10 @@ impl BoxedType for Document {
 
     fn min_engine_version(&self) -> u32 {
         JSON
+    }
+
+    fn limit_error(&self) -> Option<&'static str> {
+        (self.logical_bytes() > TEXT_BYTES_MAX).then_some(TOO_LARGE)
     }
 
     /// Counting the values would visit all of them, so 64 bytes count as one.

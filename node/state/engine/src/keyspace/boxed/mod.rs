@@ -35,6 +35,11 @@ pub(crate) trait BoxedType: Any + Debug + Send {
     /// The engine version that introduced the type, or 0. `RESTORE` rejects it earlier.
     fn min_engine_version(&self) -> u32;
 
+    /// The error with which `RESTORE` rejects a value that only a snapshot may hold.
+    fn limit_error(&self) -> Option<&'static str> {
+        None
+    }
+
     fn element_count(&self) -> usize;
 
     /// The approximate size in bytes, for admission control. May visit every element.

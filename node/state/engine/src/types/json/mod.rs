@@ -28,6 +28,7 @@ pub(crate) use view::{Kind, Number, View};
 const DEPTH_MAX: usize = 127;
 /// The maximum length of a document's canonical text.
 pub(crate) const TEXT_BYTES_MAX: usize = 64 << 20;
+pub(crate) const TOO_LARGE: &str = "ERR a JSON document must not exceed 64 MiB";
 
 /// Why a document or a path was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
