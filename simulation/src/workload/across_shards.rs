@@ -127,6 +127,7 @@ pub(super) async fn run_merged(context: &mut Context) {
         counters,
         join_all(undeclared),
         large,
+        watch_undeclared_write(context.fork(12)),
         pipeline_scripts(&mut pipelines),
         compare_deadlines(&mut expiring)
     );
@@ -193,17 +194,43 @@ async fn increment_undeclared(mut context: Context, values: &RefCell<BTreeSet<i6
     }
 }
 
+/// Queues two requests behind a transaction, so that they are merged. The first writes an undeclared
+/// key that the second watches.
+async fn watch_undeclared_write(mut context: Context) {
+    const SCRIPT: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])";
+    let ([first, second], [watched, _]) = (keys(&context, "queued"), keys(&context, "watched"));
+    let [mut earlier, mut writer, mut client] = [(); 3].map(|()| context.connect());
+    while !context.stop.get() {
+        sleep(context.rng.millis(0, 300)).await;
+        let Some(values) = client.watch(&[&watched]).await else { continue };
+        let declared = ["EVAL", SCRIPT, "2", &first, &second, &second];
+        let undeclared = ["EVAL", SCRIPT, "2", &first, &second, &watched];
+        let checked: [&[&str]; 1] = [&["EVAL", SCRIPT, "3", &first, &second, &watched, &watched]];
+        let (_, _, outcome) = tokio::join!(
+            earlier.request(&declared),
+            writer.request(&undeclared),
+            client.exec(&checked)
+        );
+        check_increment(&values[0], &outcome);
+    }
+}
+
 /// The first integer in the reply to the `commands` is the new value of the key.
 async fn increment_if_unchanged(client: &mut Client, key: &str, commands: &[&[&str]]) -> Outcome {
     let Some(values) = client.watch(&[key]).await else { return Outcome::Refused };
     let outcome = client.exec(commands).await;
-    if let Outcome::Reply(Reply::Array(replies)) = &outcome
+    check_increment(&values[0], &outcome);
+    outcome
+}
+
+/// Checks the outcome of an `EXEC` that increments a key whose value was `watched`.
+fn check_increment(watched: &Reply, outcome: &Outcome) {
+    if let Outcome::Reply(Reply::Array(replies)) = outcome
         && let Some(value) = replies[0].as_slice().map_or(&replies[0], |it| &it[0]).as_integer()
     {
-        let watched = parse_number(&values[0]).unwrap_or(0);
+        let watched = parse_number(watched).unwrap_or(0);
         assert_eq!(value, watched as i64 + 1, "a watched key has changed");
     }
-    outcome
 }
 
 /// Changes a list and a set that stay on their shards. The next script sees what the parts have done.
