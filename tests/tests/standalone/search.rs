@@ -83,14 +83,77 @@ fn index_follows_a_replacement_of_all_keys() {
     let client = &mut connect(&cluster, 0);
     fill(client, 10);
     assert_eq!(client.call(CREATE), "OK");
-    for (writes, expected) in [
-        ("SWAPDB 0 1", "[0]"),
-        ("SWAPDB 0 1", "[10]"),
-        ("MULTI; FLUSHALL; HSET d:1 n 1; EXEC", "[1]"),
-    ] {
-        client.call(writes);
-        assert_eq!(count(client, "*"), expected, "{writes}");
+    for expected in ["[0]", "[10]"] {
+        assert_eq!(client.call("SWAPDB 0 1; FT.SEARCH i * LIMIT 0 0"), format!("OK; {expected}"));
     }
+}
+
+#[test]
+fn flush_in_a_transaction_drops_the_indexes_of_its_database() {
+    let shard = Shard::start(&NO_TIMEOUT);
+    for mut client in [shard.connect(), shard.connect_to_leader()] {
+        for (commands, expected) in [
+            ("MULTI; FLUSHDB; HSET d:1 n 1; EXEC", "[OK 1]; []; OK; [i]"),
+            ("MULTI; PING; FLUSHALL; EXEC", "[PONG OK]; []; OK; []"),
+            ("MULTI; SELECT 1; FLUSHDB; SELECT 0; EXEC", "[OK OK OK]; [i]; OK; []"),
+            ("MULTI; SLOWLOG RESET; FLUSHDB; EXEC", "[OK OK]; []; OK; [i]"),
+            ("MULTI; FLUSHDB now; EXEC", "[ERR syntax error]; [i]; OK; [i]"),
+            ("WATCH a; SET a 1; MULTI; FLUSHALL; EXEC", "; [i]; OK; [i]"),
+        ] {
+            let setup = format!("FLUSHALL; SELECT 1; {CREATE}; SELECT 0; {CREATE}");
+            assert_eq!(client.call(&setup), "OK; OK; OK; OK; OK");
+            let replies = client.call(&format!("{commands}; FT._LIST; SELECT 1; FT._LIST"));
+            assert!(replies.ends_with(expected), "{commands}: {replies}");
+        }
+    }
+}
+
+#[test]
+fn script_flushes_only_databases_without_indexes() {
+    let shard = Shard::start(&NO_TIMEOUT);
+    let flush = |name| format!("EVAL \"return redis.call('{name}')\" 0");
+    for mut client in [shard.connect(), shard.connect_to_leader()] {
+        assert_eq!(client.call(&format!("FLUSHALL; {CREATE}; HSET d:1 n 1")), "OK; OK; 1");
+        for (db, name) in [(0, "flushdb"), (1, "flushall")] {
+            let reply = client.call(&format!("SELECT {db}; {}", flush(name)));
+            assert!(reply.starts_with("OK; ERR A script cannot flush a database"), "{reply}");
+        }
+        assert_eq!(client.call(&format!("{}; SELECT 0; DBSIZE", flush("flushdb"))), "OK; OK; 1");
+    }
+}
+
+#[test]
+fn flush_drops_the_indexes_although_its_client_is_killed() {
+    let cluster = start(1, 1, &NO_TIMEOUT);
+    let (node, other) = (&cluster.nodes[0], &mut connect(&cluster, 0));
+    let client = &mut Client::connect(node.address());
+    assert_eq!(other.call(&format!("{CREATE}; HSET d:1 n 1")), "OK; 1");
+    let (id, killer) = (client.call("CLIENT ID"), &mut Client::connect(node.address()));
+    assert_eq!(killer.call("PING"), "PONG");
+    // The node then reads both commands before it commits the flush.
+    node.signal("-STOP");
+    client.send("FLUSHDB");
+    killer.send(&format!("CLIENT KILL ID {id}"));
+    node.signal("-CONT");
+    assert_eq!(killer.read(1), "1");
+    let is_flushed = other.call("SET a 1; EXISTS d:1") == "OK; 0";
+    other.wait_for("FT._LIST", if is_flushed { "[]" } else { "[i]" });
+}
+
+#[test]
+fn flush_of_indexes_changes_nothing_without_a_quorum_of_the_topology() {
+    let cluster = start(3, 1, &NO_TIMEOUT);
+    let leader = cluster.leader_of("a");
+    let client = &mut Client::connect(cluster.nodes[leader].address());
+    assert_eq!(client.call(&format!("{CREATE}; SET a 1")), "OK; OK");
+    let others = cluster.nodes.iter().enumerate().filter(|(index, _)| *index != leader);
+    others.clone().for_each(|(_, node)| node.signal("-STOP"));
+    for commands in ["FLUSHDB", "MULTI; FLUSHALL; EXEC"] {
+        let reply = client.call(commands);
+        assert!(reply.contains("CLUSTERDOWN"), "{reply}");
+    }
+    others.for_each(|(_, node)| node.signal("-CONT"));
+    client.wait_for("GET a; FT._LIST", "1; [i]");
 }
 
 #[test]
@@ -447,9 +510,10 @@ fn commands_run_between_slow_searches() {
 fn search_that_has_waited_for_others_gets_its_whole_timeout() {
     let cluster = start(1, 1, &["--standalone-timeout", "2000"]);
     let client = &mut connect(&cluster, 0);
-    fill(client, 20_000);
+    fill(client, 100_000);
     assert_eq!(client.call(CREATE), "OK");
-    client.wait_for("FT.SEARCH i * LIMIT 0 0", "[20000]");
+    client.wait_for("FT.SEARCH i * LIMIT 0 0", "[100000]");
+    // To end within its timeout, this query would have to read several index entries per nanosecond.
     let query: Vec<_> = (0..3000).map(|number| format!("@n:[-{number} inf]")).collect();
     let mut searchers = [0; 40].map(|node| connect(&cluster, node));
     for searcher in &mut searchers {

@@ -84,6 +84,11 @@ impl Indexes {
         &self.records[start..self.records.partition_point(|it| it.db <= db)]
     }
 
+    /// The indexes of one database, or of all.
+    pub fn in_scope(&self, db: Option<u16>) -> &[IndexRecord] {
+        db.map_or(&self.records, |db| self.in_database(db))
+    }
+
     /// Looks up an index by its name, or else by an alias.
     pub fn find(&self, db: u16, name: &[u8]) -> Option<&IndexRecord> {
         match self.position_of((db, name)) {

@@ -24,7 +24,9 @@ mod checks;
 pub(crate) mod flush;
 mod forward;
 pub mod multi;
+mod node_commands;
 mod pipelining;
+mod reads;
 mod remote;
 mod route;
 mod run;
@@ -93,6 +95,7 @@ pub(crate) fn process_input(
     };
     if progress.consumed > 0 {
         session.waits.is_admission_overdue.set(false);
+        session.waits.has_current_indexes.set(None);
         let delay = peers.timing().slow_client_delay(now.elapsed());
         session.waits.is_slow.set(delay.is_some());
         if let Some(delay) = delay {

@@ -5,32 +5,25 @@
 //! commands until a condition holds.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use quoris_engine::scripting::ReadOnlyReason;
-use quoris_engine::spec::{Channels, Flags, Group, Traits};
-use quoris_engine::{Args, Command, CommandError, Polled, Run, error};
-use quoris_forwarding::gateway::UnitKind;
-use quoris_resp::{Protocol, Writer, encode_command};
+use quoris_engine::spec::{Channels, Flags, Traits};
+use quoris_engine::{Args, CommandError, Run};
+use quoris_resp::Protocol;
 use quoris_shard_api::{
-    Call, ItemKind, Keys, LeaderState, NoRoom, ReadOnlyVariant, Request, ServiceState,
-    is_null_reply, parse_spans,
+    ItemKind, Keys, LeaderState, NoRoom, ReadOnlyVariant, Request, ServiceState,
 };
 use tokio::time::Instant;
 
 use super::checks::{Access, Checked, Refusal, Subject};
-use super::multi::SETTING_COMMAND;
 use super::multi::exec::stays_read_only;
 use crate::gateway::Gateway;
 use crate::gateway::chunk::ParsedCommand;
-use crate::hooks::Outcome;
-use crate::observe::ExecutedCommand;
 use crate::observe::command_timer::CommandTimer;
-use crate::registry::node_error;
-use crate::registry::{CommandEntry, DirectAccess, MultiRole};
+use crate::registry::{CommandEntry, DirectAccess, MultiRole, node_error};
 use crate::routing::first_hash_slot;
 use crate::routing::min_replicas::Followers;
-use crate::session::{ConnectionState, Session, apply_reply_mode};
+use crate::session::{ConnectionState, Session};
 
 /// How the pipeline continues after a command.
 pub(super) enum StepResult {
@@ -243,13 +236,11 @@ impl<'a> Runner<'a> {
             Subject::Command { entry, parsed, input },
             Access::of(entry, writes),
         )?;
-        let flush =
-            if IS_DIRECT { None } else { self.flush_of_indexes(entry, &parsed.args(input)) };
         if !IS_DIRECT {
             if self.gateway.parked.is_paused(writes, entry.pauses_as_write && variant.is_none()) {
                 return Err(Refusal::Wait(ConnectionState::Paused));
             }
-            if self.has_joined_batch && (flush.is_some() || self.waits_for_batch(entry, variant)) {
+            if self.has_joined_batch && self.waits_for_batch(entry, variant) {
                 // The command needs no entry, or one of its own. This ends a forwarded request.
                 return Err(Refusal::Wait(ConnectionState::Batch));
             }
@@ -275,6 +266,7 @@ impl<'a> Runner<'a> {
         if !IS_DIRECT && let Some(step) = self.poll(entry, parsed.args(input), output) {
             return Ok(step);
         }
+        let flushes = if IS_DIRECT { None } else { self.check_flush(entry, &parsed.args(input))? };
         self.prepare_to_join_batch(output)?;
         let request = parsed.request(input, entry.command_index, self.session.options.db.get());
         let may_block = !IS_DIRECT && entry.may_block(&request.args);
@@ -293,8 +285,8 @@ impl<'a> Runner<'a> {
         self.submit(&request, variant.map_or(writes, |it| !stays_read_only(entry, it)));
         Ok(if may_block {
             StepResult::ParkAfter(ConnectionState::FirstAttempt)
-        } else if flush.is_some() {
-            self.session.waits.flush.set(flush);
+        } else if flushes.is_some() {
+            self.session.waits.flushes.set(flushes);
             StepResult::ParkAfter(ConnectionState::Batch)
         } else {
             StepResult::Next
@@ -414,325 +406,6 @@ impl<'a> Runner<'a> {
         })
     }
 
-    #[inline(always)]
-    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    /// Runs a top-level read. Blocks the client if it is an `XREAD BLOCK` that finds nothing. Returns
-    /// `None`, without a reply, if it `is_probed` and has met a [pending expiry](super::checks).
-    pub(super) fn execute_read(
-        &mut self,
-        entry: &CommandEntry,
-        args: Args<'_>,
-        is_probed: bool,
-        output: &mut Vec<u8>,
-    ) -> Option<StepResult> {
-        let (reply_start, db) = (output.len(), self.session.options.db.get());
-        if is_probed {
-            self.gateway.service.begin_expiry_probe(self.state.now_ms);
-        }
-        let (duration, result) = self.timed_read(db, entry, args, output);
-        if is_probed && self.gateway.service.end_expiry_probe() {
-            output.truncate(reply_start);
-            return None;
-        }
-        if let Err(error) = result {
-            if self.postpone_read(&error) {
-                output.truncate(reply_start);
-                return Some(StepResult::ParkAndRetry(ConnectionState::InFlight));
-            }
-            self.count_failure(entry, &error);
-        }
-        if entry.has(Flags::BLOCKING)
-            && is_null_reply(&output[reply_start..])
-            && entry.may_block(&args)
-        {
-            output.truncate(reply_start);
-            return Some(self.block(entry, args));
-        }
-        self.gateway.after_command(&ExecutedCommand {
-            session: self.session,
-            entry,
-            args,
-            db,
-            duration,
-        });
-        apply_reply_mode(self.session, output, reply_start);
-        Some(StepResult::Next)
-    }
-
-    #[cold]
-    pub(super) fn wait_for_expiry(
-        &mut self,
-        entry: &CommandEntry,
-        output: &mut Vec<u8>,
-    ) -> StepResult {
-        self.refuse(entry, self.wait(ConnectionState::Expiry), output)
-    }
-
-    /// Answers a write that finds nothing as a read, or blocks its client. Returns `None` if the write
-    /// must join the open batch.
-    fn poll(
-        &mut self,
-        entry: &CommandEntry,
-        args: Args<'_>,
-        output: &mut Vec<u8>,
-    ) -> Option<StepResult> {
-        let Runner { gateway, session, .. } = *self;
-        if entry.command.spec.polling.is_none()
-            || self.has_joined_batch
-            || session.may_have_left.get() && entry.may_block(&args)
-            || !self.leader_state().has_lease
-        {
-            return None;
-        }
-        let (reply_start, db) = (output.len(), session.options.db.get());
-        let params = gateway.read_params(session, entry, db, self.state.now_ms);
-        let mut reply = Writer::new(output, session.options.protocol.get());
-        let Polled { result, would_block } =
-            gateway.service.poll(entry, &args, &params, &mut reply)?;
-        self.count_command(entry);
-        self.timer.before_command(entry);
-        let duration = self.timer.after_command(entry);
-        if let Err(error) = result {
-            self.count_failure(entry, &error);
-        } else if would_block {
-            output.truncate(reply_start);
-            return Some(self.block(entry, args));
-        }
-        gateway.after_command(&ExecutedCommand { session, entry, args, db, duration });
-        apply_reply_mode(session, output, reply_start);
-        Some(StepResult::Next)
-    }
-
-    #[cold]
-    fn block(&mut self, entry: &CommandEntry, args: Args<'_>) -> StepResult {
-        // The slow log check happens when the client is served.
-        let (session, db) = (self.session, self.session.options.db.get());
-        self.gateway.after_command(&ExecutedCommand { session, entry, args, db, duration: None });
-        let call = Call { client: session, command: entry, kind: ItemKind::Read, args, db };
-        self.gateway.service.block_read(&call, self.now, self.state.now_ms);
-        StepResult::ParkAfter(self.session.state())
-    }
-
-    /// Runs a read of a read-only transaction.
-    pub(super) fn execute_queued_read(
-        &mut self,
-        db: u16,
-        entry: &CommandEntry,
-        args: Args<'_>,
-        output: &mut Vec<u8>,
-    ) {
-        let (duration, result) = self.timed_read(db, entry, args, output);
-        if let Err(error) = result {
-            self.count_failure(entry, &error);
-        }
-        self.gateway.after_command(&ExecutedCommand {
-            session: self.session,
-            entry,
-            args,
-            db,
-            duration,
-        });
-    }
-
-    #[inline(always)]
-    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
-    /// Writes the reply of a read. Returns its duration if it was timed individually.
-    fn timed_read(
-        &mut self,
-        db: u16,
-        entry: &CommandEntry,
-        args: Args<'_>,
-        output: &mut Vec<u8>,
-    ) -> (Option<Duration>, quoris_engine::Result) {
-        if let Some(command) = entry.read_variant {
-            // The errors of a script are counted as it runs.
-            return (self.timed_read_script(db, entry, command, args, output), Ok(()));
-        }
-        let limit = self.gateway.service.output_bytes_max();
-        let mut reply = Writer::new(output, self.session.options.protocol.get()).with_limit(limit);
-        let params = self.gateway.read_params(self.session, entry, db, self.state.now_ms);
-        self.timer.before_command(entry);
-        let result = self.gateway.service.read(entry, &args, &params, &mut reply);
-        (self.timer.after_command(entry), result)
-    }
-
-    fn count_failure(&self, entry: &CommandEntry, error: &CommandError) {
-        self.gateway.stats.record_failed(entry.command_index);
-        self.gateway.stats.count_error(error);
-    }
-
-    /// Runs a read-only script. Must be called on a fiber.
-    fn timed_read_script(
-        &mut self,
-        db: u16,
-        entry: &CommandEntry,
-        command: &'static Command,
-        args: Args<'_>,
-        output: &mut Vec<u8>,
-    ) -> Option<Duration> {
-        // Leadership may have changed since the script was queued.
-        let reason = self
-            .read_only_variant(entry, &args)
-            .map_or(ReadOnlyReason::NotLeader, |script| script.reason);
-        self.timer.before_command(entry);
-        let call = Call { client: self.session, command: entry, kind: ItemKind::Read, args, db };
-        let variant = ReadOnlyVariant { command, reason };
-        let keys = self.gateway.service.read_script(&call, variant, self.state.now_ms, output);
-        self.gateway.tracking.track_script_reads(self.session, &keys);
-        self.timer.after_command(entry)
-    }
-
-    fn run_node_command(
-        &mut self,
-        parsed: &ParsedCommand,
-        entry: &CommandEntry,
-        input: &[u8],
-        output: &mut Vec<u8>,
-    ) -> StepResult {
-        let (args, db) = (parsed.args(input), self.session.options.db.get());
-        if !entry.has_handler {
-            return StepResult::Next;
-        }
-        if entry.multi_role == MultiRole::SessionOnly && self.session.proxy().is_some() {
-            // `MULTI`, which the gateway has answered.
-            self.session.transaction.replace(Some(Box::default()));
-            return StepResult::Next;
-        }
-        if self.has_joined_batch && !self.may_follow_batch(entry) {
-            return StepResult::ParkAndRetry(ConnectionState::Batch);
-        }
-        let deletes_keys = entry.deletes_keys();
-        let is_watch = entry.multi_role == MultiRole::Watch;
-        let checked = match entry.keys {
-            _ if entry.observes_data && self.state.is_speculative => {
-                self.check_read(entry, &args, db, /* is_probed */ false)
-            }
-            Keys::None => Ok(()),
-            _ if is_watch && self.session.is_in_multi() => Ok(()),
-            _ if is_watch || deletes_keys => self.check::<false>(
-                Subject::Command { entry, parsed, input },
-                Access::of(entry, deletes_keys),
-            ),
-            _ => self.route_shard_channel(entry, &args),
-        };
-        if let Err(refusal) = checked {
-            return self.refuse(entry, refusal, output);
-        }
-        if self.gateway.parked.is_paused(deletes_keys, entry.pauses_as_write)
-            && !entry.has_trait(Traits::IGNORES_PAUSE)
-        {
-            return StepResult::ParkAndRetry(ConnectionState::Paused);
-        }
-        if self.has_joined_batch {
-            return self.follow_batch(entry, args, output);
-        }
-        self.count_command(entry);
-        self.session.activity.last_command.set(self.last_command);
-        if self.session.is_subscriber() {
-            // This command may end the subscription or change the protocol, so it must follow the
-            // messages that the pipeline has sent to its own client.
-            let messages = self.session.transport.take_output();
-            Writer::new(output, self.session.options.protocol.get()).raw(&messages);
-            self.gateway.clients.recycle_buffer(messages);
-        }
-        let reply_start = output.len();
-        let limit = self.gateway.service.output_bytes_max();
-        let mut reply = Writer::new(output, self.session.options.protocol.get()).with_limit(limit);
-        self.timer.before_command(entry);
-        let outcome = self.gateway.run_node_command(entry, self.session, args, &mut reply);
-        let outcome = if reply.is_truncated() {
-            reply.rewind(reply_start);
-            Err(error::REPLY_TOO_LARGE)
-        } else {
-            outcome
-        };
-        // A search reports its whole duration when it has completed.
-        let (group, is_async) =
-            (entry.command.spec.group, matches!(outcome, Ok(Outcome::Async(_))));
-        let duration =
-            self.time_node_command(entry, &args).filter(|_| !is_async || group != Group::Search);
-        self.gateway.after_command(&ExecutedCommand {
-            session: self.session,
-            entry,
-            args,
-            db,
-            duration,
-        });
-        // The command may have changed this node's leadership state.
-        self.leader_state = None;
-        match outcome {
-            Ok(Outcome::Done) => {
-                apply_reply_mode(self.session, output, reply_start);
-                StepResult::Next
-            }
-            Ok(Outcome::Pushed) => {
-                let end = output.len();
-                apply_reply_mode(self.session, output, end);
-                StepResult::Next
-            }
-            Ok(Outcome::Close) => {
-                apply_reply_mode(self.session, output, reply_start);
-                StepResult::Close
-            }
-            Ok(Outcome::Async(future)) => {
-                *self.session.async_command.borrow_mut() = Some(future);
-                let completes_after_eof = deletes_keys || has_time_limit(group);
-                StepResult::ParkAfter(ConnectionState::AsyncCommand { completes_after_eof })
-            }
-            Ok(Outcome::Write(command)) => self.complete_with_write(entry, &command),
-            Err(error) => {
-                output.truncate(reply_start);
-                Writer::new(output, self.session.options.protocol.get()).error(error.as_str());
-                self.count_failure(entry, &error);
-                apply_reply_mode(self.session, output, reply_start);
-                StepResult::Next
-            }
-        }
-    }
-
-    fn time_node_command(&mut self, entry: &CommandEntry, args: &Args<'_>) -> Option<Duration> {
-        if self.session.labels.is_dashboard()
-            && (entry.has_trait(Traits::DASHBOARD_POLL) || entry.asks_status(args))
-        {
-            self.session.activity.poll_count.update(|count| count + 1);
-            return Some(self.timer.after_uncounted_command());
-        }
-        self.timer.after_command(entry)
-    }
-
-    /// Submits the internal write that completes a node command.
-    fn complete_with_write(&mut self, entry: &CommandEntry, command: &[Vec<u8>]) -> StepResult {
-        match self.session.standalone() {
-            Some(client) => self.collect(client, entry, UnitKind::Write, |out| {
-                encode_command(out, command.iter().map(Vec::as_slice));
-            }),
-            None => self.write_internal(command),
-        }
-        // The checks of later commands may depend on a setting.
-        if command[0] == SETTING_COMMAND.as_bytes() {
-            StepResult::ParkAfter(ConnectionState::Batch)
-        } else {
-            StepResult::Next
-        }
-    }
-
-    /// Adds an internal write to the open batch on the client's behalf.
-    fn write_internal(&mut self, command: &[Vec<u8>]) {
-        let command_index = self.gateway.registry.index_of(&command[0]);
-        let command_index = command_index.expect("handlers only name registered commands");
-        let mut bytes = Vec::new();
-        encode_command(&mut bytes, command.iter().map(Vec::as_slice));
-        let spans = parse_spans(&bytes);
-        let request = Request {
-            args: Args::new(&bytes, &spans),
-            encoded: Some((&bytes, &spans)),
-            command_index,
-            db: self.session.options.db.get(),
-            prepared: None,
-        };
-        self.submit(&request, /* writes */ true);
-    }
-
     pub(super) fn reject(
         &mut self,
         entry: &CommandEntry,
@@ -821,12 +494,4 @@ fn subscribed_mode_error(session: &Session, entry: &CommandEntry) -> Option<Comm
         "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
         entry.full_name()
     )))
-}
-
-/// Whether the asynchronous commands of a group end on their own, unlike `WAIT`.
-fn has_time_limit(group: Group) -> bool {
-    matches!(
-        group,
-        Group::Server | Group::Scripting | Group::PubSub | Group::Connection | Group::Search
-    )
 }

@@ -19,6 +19,7 @@ use super::RETRY_INTERVAL;
 use super::route::ClientView;
 use crate::clients::LARGE_OUTPUT_BYTES;
 use crate::dispatch::flush;
+use crate::dispatch::multi::elements_of;
 use crate::gateway::Gateway;
 use crate::hooks::Outcome;
 use crate::observe::ExecutedCommand;
@@ -72,9 +73,6 @@ pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
 fn apply(gateway: &Rc<Gateway>, session: &Rc<Session>, effect: Effect) {
     let protocol = session.options.protocol.get();
     match effect {
-        Effect::Replies { bytes, .. }
-            if let Some(flush) = session.waits.flush.get()
-                && flush::defer_reply(gateway, session, flush, &bytes) => {}
         Effect::Replies { bytes, count } => {
             let mut rest = &bytes[..];
             for _ in (1..count).take_while(|_| session.options.reply_mode.get() != ReplyMode::On) {
@@ -123,7 +121,6 @@ fn apply(gateway: &Rc<Gateway>, session: &Rc<Session>, effect: Effect) {
             gateway.clients.update_client_memory(session);
         }
         Effect::Finished => {
-            session.waits.flush.set(None);
             if session.has_script_flush.take() {
                 gateway.script_flush_index.update(|it| it.max(session.last_write_index.get()));
             }
@@ -142,7 +139,12 @@ fn apply(gateway: &Rc<Gateway>, session: &Rc<Session>, effect: Effect) {
 }
 
 /// Appends a reply of at least `bytes`, or closes the client if that does not fit.
-fn reply(gateway: &Gateway, session: &Rc<Session>, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
+fn reply(
+    gateway: &Rc<Gateway>,
+    session: &Rc<Session>,
+    bytes: usize,
+    write: impl FnOnce(&mut Vec<u8>),
+) {
     session.accounting.reply_reservation.take();
     let mut output = gateway.clients.take_output(session);
     let reply_start = output.len();
@@ -150,6 +152,10 @@ fn reply(gateway: &Gateway, session: &Rc<Session>, bytes: usize, write: impl FnO
         return gateway.clients.evict_for_oversized_reply(session, reply_start);
     }
     write(&mut output);
+    if let Some(flushes) = session.waits.flushes.take() {
+        let removal = flush::drop_indexes(gateway, session, &flushes, &output[reply_start..]);
+        session.async_command.replace(removal);
+    }
     apply_reply_mode(session, &mut output, reply_start);
     let capacity = output.capacity();
     gateway.clients.restore_output(session, output);
@@ -208,12 +214,6 @@ fn complete_transaction(
         elements = complete_part(gateway, session, (&request, part), elements, output);
     }
     session.leave_exec();
-}
-
-/// Returns the elements of the reply to `EXEC`, or `None` if the transaction was aborted.
-fn elements_of(reply: &[u8]) -> Option<&[u8]> {
-    let header_end = reply.iter().position(|byte| *byte == b'\n')? + 1;
-    reply.get(header_end..).filter(|_| matches!(reply, [b'*', b'0'..=b'9', ..]))
 }
 
 /// Appends the reply to a queued command, and returns the rest of the leader's `elements`.
@@ -319,6 +319,8 @@ async fn complete_on_all_nodes(
         }
     }
     session.leave_exec();
+    let flushes = session.waits.flushes.take().unwrap_or_default();
+    let removal = flush::drop_indexes(&gateway, &session, &flushes, &output);
     if session.options.end_command() {
         gateway.clients.push_encoded(&session, &[&output]);
     }
@@ -326,7 +328,10 @@ async fn complete_on_all_nodes(
     if closes {
         session.transport.close_after_reply();
     }
-    Ok(())
+    match removal {
+        Some(removal) => removal.await,
+        None => Ok(()),
+    }
 }
 
 /// Reserves memory for the reply to a split command, or postpones the command until there is some.

@@ -26,7 +26,7 @@ use crate::gateway::Gateway;
 use crate::gateway::scripts::HeldCalls;
 use crate::observe::ExecutedCommand;
 use crate::registry::node_error;
-use crate::session::{CloseState, ConnectionState, Kind, Proxy, Session};
+use crate::session::{CloseState, ConnectionState, HoldReason, Kind, Proxy, Session};
 
 impl Client for Session {
     #[inline]
@@ -288,10 +288,7 @@ impl Gateway {
     #[inline]
     fn resume_after_batch(&self, session: &Rc<Session>) {
         match session.state() {
-            ConnectionState::Batch
-                if session.waits.flush.take().is_some()
-                    && session.async_command.borrow().is_some() =>
-            {
+            ConnectionState::Batch if session.transport.is_held_for(HoldReason::Flush) => {
                 session.state.set(ConnectionState::AsyncCommand { completes_after_eof: true });
                 session.transport.wake();
             }

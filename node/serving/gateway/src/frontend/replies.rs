@@ -156,10 +156,10 @@ impl ReplySink<Session> for Replies<'_> {
             call.client.leave_exec();
             self.gateway.instruments.monitor_exec(call.client, call.command, call.args);
         }
-        if let Some(flush) = call.client.waits.flush.get()
-            && flush::defer_reply(self.gateway, call.client, flush, &output[reply_start..])
-        {
-            output.truncate(reply_start);
+        if let Some(flushes) = call.client.waits.flushes.take() {
+            let reply = output.get(reply_start..).unwrap_or_default();
+            let removal = flush::drop_indexes(self.gateway, call.client, &flushes, reply);
+            call.client.async_command.replace(removal);
         }
         // `CLIENT REPLY SKIP` is complete without a reply.
         if output.len() != reply_start || call.kind == ItemKind::Node {

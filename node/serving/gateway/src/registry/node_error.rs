@@ -35,6 +35,10 @@ errors! {
     CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot";
     /// A command on a node whose users may be out of date.
     USERS_UNCONFIRMED = "CLUSTERDOWN This node cannot confirm your permissions with a quorum; repairs may need the default user";
+    /// A flush cannot reach the topology group. Nothing was executed.
+    FLUSH_WITHOUT_QUORUM = "CLUSTERDOWN A flush drops the search indexes, which needs a quorum of the topology group";
+    /// A script flushes a database that has a search index.
+    FLUSH_IN_SCRIPT = "ERR A script cannot flush a database that has search indexes; send the flush as a command or in a transaction";
     /// An ACL change closes the connection while its command waits. Nothing was executed.
     ACCESS_REVOKED = "NOPERM An ACL change has revoked the access of this connection";
     /// The slot has no owner, or no leader was elected in time. Nothing was executed; safe to

@@ -198,23 +198,29 @@ pub struct Activity {
     pub(crate) running_bytes: Cell<usize>,
 }
 
-/// The scope of `FLUSHDB` or `FLUSHALL`.
+/// A `FLUSHDB` or `FLUSHALL`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Flush {
     /// `None` for all databases.
     pub(crate) db: Option<u16>,
+    /// Its index in the reply to `EXEC`, if it is in a transaction.
+    pub(crate) position: Option<usize>,
 }
 
+pub(crate) type Flushes = Box<[Flush]>;
+
 /// The waits that a client's next commands have already completed.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Waits {
     /// When its next command started waiting for a leader.
     pub(crate) leaderless_since: Cell<Option<Instant>>,
     /// Its next command is a `SCRIPT FLUSH` that has been sent to all gateways, and whether they have
     /// answered.
     pub(crate) gateways_flushed: Cell<Option<bool>>,
-    /// Its only command in flight, whose reply waits until the search indexes have been dropped.
-    pub(crate) flush: Cell<Option<Flush>>,
+    /// Its next command flushes, and whether the read of the search indexes for it has succeeded.
+    pub(crate) has_current_indexes: Cell<Option<bool>>,
+    /// The flushes of its only request in flight that have search indexes to drop.
+    pub(crate) flushes: Cell<Option<Flushes>>,
     /// Its next command has passed a memory admission check only because its wait timed out.
     pub(crate) is_admission_overdue: Cell<bool>,
     /// When its next command, a read whose reply did not fit into memory, runs again.

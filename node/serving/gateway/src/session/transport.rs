@@ -33,6 +33,7 @@ pub enum CloseState {
 pub(crate) enum HoldReason {
     Publish,
     Subscribe,
+    Flush,
 }
 
 /// The holds on a connection's output for one reason. They are released in order.
@@ -131,7 +132,7 @@ pub struct Transport {
     /// A write has failed, so all further output is discarded.
     has_write_failed: Cell<bool>,
     /// By [`HoldReason`].
-    holds: [Holds; 2],
+    holds: [Holds; 3],
     /// There is at least one hold.
     is_output_held: Cell<bool>,
     /// The connection task is waiting for [`Transport::wake_if_stalled`].

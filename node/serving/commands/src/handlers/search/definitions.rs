@@ -4,6 +4,8 @@
 //! preceded it. The reply waits until the nodes that answer have it, so that the client's next
 //! command sees it on any of them.
 
+use std::collections::BTreeSet;
+
 use quoris_bus::ProposeError;
 use quoris_cluster::CommitError;
 use quoris_engine::spec::{
@@ -213,23 +215,15 @@ fn drop_index(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
     })
 }
 
-/// Drops the indexes of one database, or of all.
-pub(crate) async fn drop_all(server: &Server, db: Option<u16>) -> Result {
-    let cluster = &server.gateway.cluster;
-    let ids = |indexes: &Indexes| -> Vec<_> {
-        let records = db.map_or(indexes.records(), |db| indexes.in_database(db));
-        records.iter().map(|record| record.id).collect()
-    };
-    let has_none = || ids(cluster.view.topology().indexes()).is_empty();
-    if has_none() {
-        // A database without known indexes can be flushed without a quorum of the topology group.
-        cluster.proposer.catch_up_on_records(&cluster.proposer.quorum_deadline()).await;
-        if has_none() {
-            return Ok(());
-        }
-    }
-    commit(server, |indexes| Ok(IndexChange { remove: ids(indexes), ..IndexChange::default() }))
-        .await
+/// Drops the indexes of databases. `None` stands for all databases.
+pub(crate) async fn drop_all(server: &Server, scopes: &[Option<u16>]) -> Result {
+    let scopes = BTreeSet::from_iter(scopes);
+    commit(server, |indexes| {
+        let records = scopes.iter().flat_map(|db| indexes.in_scope(**db));
+        let remove = records.map(|record| record.id).collect();
+        Ok(IndexChange { remove, ..IndexChange::default() })
+    })
+    .await
 }
 
 fn set_alias(cx: &mut NodeCx<'_>, args: Args<'_>, may_exist: bool) -> Result<Outcome> {

@@ -27,3 +27,9 @@ pub(crate) use self::conditions::parse_conditions;
 pub use self::conditions::{CONDITIONS, condition_keys};
 pub use self::settings::SETTING_COMMAND;
 pub(crate) use self::settings::as_replicated_write;
+
+/// Returns the elements of the reply to `EXEC`, or `None` if the transaction was aborted.
+pub(crate) fn elements_of(reply: &[u8]) -> Option<&[u8]> {
+    let header_end = reply.iter().position(|byte| *byte == b'\n')? + 1;
+    reply.get(header_end..).filter(|_| matches!(reply, [b'*', b'0'..=b'9', ..]))
+}

@@ -171,6 +171,12 @@ impl ScriptHooks for NodeScriptHooks {
         self.count(|gateway| &gateway.cross_slot_scripts, db, keys);
     }
 
+    fn check_flush(&self, db: Option<u16>) -> Result {
+        let has_indexes =
+            self.script.borrow().as_ref().is_some_and(|it| it.gateway.has_indexes(db));
+        if has_indexes { Err(node_error::FLUSH_IN_SCRIPT) } else { Ok(()) }
+    }
+
     fn before_command(&self, args: &Args<'_>, _: u16) {
         let Some(script) = &mut *self.script.borrow_mut() else { return };
         let entry = script.gateway.registry.find(args);

@@ -13,6 +13,7 @@ use super::rules::{self, NO_WRITES, READ_ONLY_REPLICA, SlotRestriction};
 use super::{Caller, ReadOnlyReason, ScriptContext, ScriptHooks, ScriptParams};
 use crate::command::context::ReadCx;
 use crate::command::copies::Copies;
+use crate::command::spec::Traits;
 use crate::command::{Args, Command, Run};
 use crate::error::{CommandError, OUT_OF_MEMORY, Result};
 use crate::rng::Rng;
@@ -140,6 +141,13 @@ impl<W: Backend> Dispatcher<W> {
                 if command.is_write() && !self.backend.admits(command, &args) =>
             {
                 Err(OUT_OF_MEMORY)
+            }
+            CallTarget::Command(command)
+                if command.spec.traits.has(Traits::DROPS_INDEXES)
+                    && let Some(hooks) = &self.hooks =>
+            {
+                let db = command.spec.concerns_database().then_some(self.db);
+                hooks.check_flush(db).map(|()| CallTarget::Command(command))
             }
             target => Ok(target),
         });

@@ -53,6 +53,14 @@ pub trait ScriptHooks {
     /// transaction on several. A rule for `keys` would avoid that.
     fn on_cross_slot_script(&self, _db: u16, _keys: [&[u8]; 2]) {}
 
+    /// Called before the script flushes one database, or all.
+    ///
+    /// # Errors
+    /// Returns the error with which the call is rejected.
+    fn check_flush(&self, _db: Option<u16>) -> Result {
+        Ok(())
+    }
+
     fn before_command(&self, args: &Args<'_>, db: u16);
 
     fn after_command(&self, args: &Args<'_>, db: u16, result: &Result);
