@@ -9,13 +9,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quoris_tests::client::query_text;
+use quoris_tests::client::{describe, query, query_text};
 use quoris_tests::node::{Node, copy_dir};
 use quoris_tests::subprocess::{ProcessOutput, cli};
 use quoris_tests::wait;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/releases");
 const ARGUMENTS: &[&str] = &["--enable-debug-command", "yes"];
+const RELEASES_WITHOUT_SEARCH: [&str; 2] = ["0.1.0-rc.1", "0.1.0-rc.2"];
 
 fn releases() -> Vec<PathBuf> {
     let paths = fs::read_dir(FIXTURES).unwrap().map(|entry| entry.unwrap().path());
@@ -29,7 +30,8 @@ fn read_line(path: &Path) -> String {
 }
 
 fn wait_for_reply(node: &Node, command: &str, expected: &str) {
-    wait::until(command, || (query_text(node.address(), command) == expected).then_some(()));
+    let reply = || describe(&query(node.address(), command).unwrap());
+    wait::until(command, || (reply() == expected).then_some(()));
 }
 
 fn assert_contents(node: &Node, digest_file: &Path) {
@@ -37,6 +39,11 @@ fn assert_contents(node: &Node, digest_file: &Path) {
     wait_for_reply(node, "DEL none", "0");
     wait_for_reply(node, "FCALL answer 0", "42");
     wait_for_reply(node, "AUTH reader any", "OK");
+    let release = digest_file.parent().unwrap();
+    if !RELEASES_WITHOUT_SEARCH.iter().any(|name| release.ends_with(name)) {
+        let search = "FT.SEARCH alias @tags:{b} INKEYS 1 snapshot:json NOCONTENT";
+        wait_for_reply(node, search, "[1 snapshot:json]");
+    }
     let digest = query_text(node.address(), "DEBUG DIGEST");
     assert_eq!(digest, read_line(digest_file), "{}", digest_file.display());
 }
