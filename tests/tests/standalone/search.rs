@@ -109,6 +109,38 @@ fn flush_in_a_transaction_drops_the_indexes_of_its_database() {
 }
 
 #[test]
+fn flush_in_a_transaction_is_found_behind_a_command_with_several_replies() {
+    let cluster = start(1, 1, &NO_TIMEOUT);
+    let admin = &mut connect(&cluster, 0);
+    for (permission, expected) in [("+flushall", "[]"), ("-flushall", "[i]")] {
+        let setup = format!("{CREATE}; ACL SETUSER u on nopass ~* &* +@all");
+        assert_eq!(admin.call(&setup), "OK; OK");
+        let client = &mut Client::connect(cluster.nodes[0].address());
+        let queued = client.call("AUTH u x; MULTI; SUBSCRIBE a b; SET a 1; FLUSHALL");
+        assert_eq!(queued, "OK; OK; QUEUED; QUEUED; QUEUED");
+        assert_eq!(admin.call(&format!("ACL SETUSER u {permission}")), "OK");
+        assert!(client.call("EXEC").starts_with("[[subscribe a 1]"));
+        assert_eq!(admin.call("FT._LIST"), expected);
+    }
+}
+
+#[test]
+fn flush_keeps_an_index_that_is_created_after_it_has_begun() {
+    let cluster = start(3, 1, &[&NO_TIMEOUT[..], &["--standalone-timeout", "100000"]].concat());
+    let (first_shard, last_shard) = (cluster.leader_of("b"), cluster.leader_of("a"));
+    let [flusher, other] = &mut [(); 2].map(|()| connect(&cluster, first_shard));
+    let last_shard = &mut Client::connect(cluster.nodes[last_shard].address());
+    assert_eq!(other.call(&format!("{CREATE}; SET b 1")), "OK; OK");
+    assert_eq!(last_shard.call("CLIENT PAUSE 1000000 WRITE"), "OK");
+    flusher.send("FLUSHDB");
+    other.wait_for("EXISTS b", "0");
+    assert_eq!(other.call("FT.CREATE j SCHEMA g TAG"), "OK");
+    assert_eq!(last_shard.call("CLIENT UNPAUSE"), "OK");
+    assert_eq!(flusher.read(1), "OK");
+    assert_eq!(other.call("FT._LIST"), "[j]");
+}
+
+#[test]
 fn script_flushes_only_databases_without_indexes() {
     let shard = Shard::start(&NO_TIMEOUT);
     let flush = |name| format!("EVAL \"return redis.call('{name}')\" 0");

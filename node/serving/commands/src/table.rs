@@ -157,8 +157,8 @@ impl NodeCommands for Server {
         }))
     }
 
-    fn drop_indexes(self: Rc<Self>, scopes: Vec<Option<u16>>) -> LocalBoxFuture<'static, Result> {
-        Box::pin(async move { search::definitions::drop_all(&self, &scopes).await })
+    fn drop_indexes(self: Rc<Self>, ids: Vec<u64>) -> LocalBoxFuture<'static, Result> {
+        Box::pin(async move { search::definitions::drop_all(&self, &ids).await })
     }
 }
 

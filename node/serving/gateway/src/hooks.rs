@@ -57,8 +57,8 @@ pub trait NodeCommands {
         command_index: u16,
     ) -> Option<LocalBoxFuture<'static, Result>>;
 
-    /// Drops the search indexes of databases in the whole cluster. `None` stands for all databases.
-    fn drop_indexes(self: Rc<Self>, scopes: Vec<Option<u16>>) -> LocalBoxFuture<'static, Result>;
+    /// Drops the search indexes with these IDs in the whole cluster, if they still exist.
+    fn drop_indexes(self: Rc<Self>, ids: Vec<u64>) -> LocalBoxFuture<'static, Result>;
 }
 
 /// Serves the replication stream to the Redis replicas of this node.

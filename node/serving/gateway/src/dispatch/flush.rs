@@ -3,12 +3,14 @@
 //! The definitions are in the topology, which a shard's entry cannot change. The client's gateway
 //! therefore takes three steps:
 //!
-//! 1. It reads the topology. Without a quorum, it refuses a flush that would have indexes to drop.
+//! 1. It reads the indexes from the topology. If it knows any but finds no quorum, it refuses the flush.
 //! 2. It submits the flush, or its transaction, as the client's only request.
-//! 3. If that has succeeded, it holds the client's output until a task has dropped the indexes.
+//! 3. If that has succeeded, it holds the client's output until a task has dropped those indexes.
+//!    One that was created meanwhile may have documents that were written after the flush.
 //!
 //! Nothing announces a flush in a script, so that is refused if it would have indexes to drop.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
@@ -22,64 +24,62 @@ use super::multi::elements_of;
 use super::run::Runner;
 use crate::gateway::Gateway;
 use crate::registry::{CommandEntry, node_error};
-use crate::session::{ConnectionState, Flush, Flushes, HoldReason, Session};
+use crate::session::{ConnectionState, HoldReason, IndexIds, Session};
 
-impl Flush {
-    /// Returns the flush that a command on database `db` is, if it is valid.
-    fn of(entry: &CommandEntry, args: &Args<'_>, db: u16, position: Option<usize>) -> Option<Self> {
-        let is_flush = entry.has_trait(Traits::DROPS_INDEXES)
-            && options::check_flush_mode(args, 1, error::SYNTAX).is_ok();
-        is_flush
-            .then(|| Flush { db: entry.command.spec.concerns_database().then_some(db), position })
-    }
+/// The databases that a command flushes: one, or all.
+type Scope = Option<u16>;
 
-    fn has_succeeded(self, reply: &[u8]) -> bool {
-        let Some(position) = self.position else { return reply.starts_with(b"+") };
-        let skip = |rest, _| split_reply(rest).map(|(_, rest)| rest);
-        let element =
-            elements_of(reply).and_then(|elements| (0..position).try_fold(elements, skip));
-        element.is_some_and(|element| element.starts_with(b"+"))
-    }
+/// Returns the scope of a command on database `db`, if it is a valid flush.
+fn scope_of(entry: &CommandEntry, args: &Args<'_>, db: u16) -> Option<Scope> {
+    let is_flush = entry.has_trait(Traits::DROPS_INDEXES)
+        && options::check_flush_mode(args, 1, error::SYNTAX).is_ok();
+    is_flush.then(|| entry.command.spec.concerns_database().then_some(db))
 }
 
-impl Gateway {
-    /// Whether this node knows a search index in one database, or in any.
-    pub(crate) fn has_indexes(&self, db: Option<u16>) -> bool {
-        !self.cluster.view.topology().indexes().in_scope(db).is_empty()
+/// Whether the reply to a valid and permitted flush, or to its `EXEC`, shows that it was executed.
+///
+/// Some queued commands have no reply or several, so the position of the flush is unknown. But it
+/// fails only if a slot is sealed, and then so does every other flush of its transaction.
+fn is_executed(reply: &[u8]) -> bool {
+    let Some(mut rest) = elements_of(reply) else { return reply.starts_with(b"+") };
+    while let Some((element, next)) = split_reply(rest) {
+        if element.strip_prefix(b"-").map(<[u8]>::trim_ascii_end)
+            == Some(error::SLOT_MIGRATING.as_str().as_bytes())
+        {
+            return false;
+        }
+        rest = next;
     }
+    true
 }
 
 impl Runner<'_> {
-    /// Returns a command as a flush if it has indexes to drop.
+    /// Returns the indexes that a command must drop, if any.
     #[inline]
-    pub(super) fn check_flush(
+    pub(super) fn indexes_to_drop(
         &self,
         entry: &CommandEntry,
         args: &Args<'_>,
-    ) -> Checked<Option<Flushes>> {
-        match Flush::of(entry, args, self.session.options.db.get(), None) {
-            Some(flush) if self.may_drop_indexes() => self.retain_indexed(vec![flush]),
+    ) -> Checked<Option<IndexIds>> {
+        match scope_of(entry, args, self.session.options.db.get()) {
+            Some(scope) if self.may_drop_indexes() => self.current_indexes(&[scope].into()),
             _ => Ok(None),
         }
     }
 
-    /// Returns the flushes of the queued transaction that have indexes to drop.
-    pub(super) fn check_queued_flushes(&self) -> Checked<Option<Flushes>> {
+    /// Returns the indexes that the queued transaction must drop, if any.
+    pub(super) fn indexes_to_drop_in_exec(&self) -> Checked<Option<IndexIds>> {
         if !self.may_drop_indexes() {
             return Ok(None);
         }
         let queued = self.session.transaction.borrow();
-        let requests = queued.iter().flat_map(|transaction| transaction.requests()).enumerate();
-        let flushes = requests.filter_map(|(position, (_, it))| {
-            Flush::of(
-                self.gateway.registry.entry(it.command_index),
-                &it.args,
-                it.db,
-                Some(position),
-            )
+        let requests = queued.iter().flat_map(|transaction| transaction.requests());
+        let scopes = requests.filter_map(|(_, it)| {
+            scope_of(self.gateway.registry.entry(it.command_index), &it.args, it.db)
+                .filter(|_| self.recheck_permissions(&it).is_none())
         });
-        let flushes: Vec<_> = flushes.collect();
-        if flushes.is_empty() { Ok(None) } else { self.retain_indexed(flushes) }
+        let scopes: BTreeSet<_> = scopes.collect();
+        if scopes.is_empty() { Ok(None) } else { self.current_indexes(&scopes) }
     }
 
     /// This node may not know the latest index, so it suffices that there has ever been one.
@@ -90,7 +90,7 @@ impl Runner<'_> {
     }
 
     #[cold]
-    fn retain_indexed(&self, mut flushes: Vec<Flush>) -> Checked<Option<Flushes>> {
+    fn current_indexes(&self, scopes: &BTreeSet<Scope>) -> Checked<Option<IndexIds>> {
         let Runner { gateway, session, .. } = *self;
         if self.has_joined_batch {
             return Err(Refusal::Wait(ConnectionState::Batch));
@@ -101,12 +101,13 @@ impl Runner<'_> {
             session.async_command.replace(Some(Box::pin(future)));
             return Err(Refusal::Wait(ConnectionState::AsyncCommand { completes_after_eof: true }));
         };
-        flushes.retain(|flush| gateway.has_indexes(flush.db));
-        match flushes.is_empty() {
-            true => Ok(None),
-            false if is_current => Ok(Some(flushes.into())),
-            false => Err(Refusal::Reject(node_error::FLUSH_WITHOUT_QUORUM)),
+        let topology = gateway.cluster.view.topology();
+        let records = scopes.iter().flat_map(|scope| topology.indexes().in_scope(*scope));
+        let ids: IndexIds = records.map(|record| record.id).collect();
+        if !(is_current || ids.is_empty()) {
+            return Err(Refusal::Reject(node_error::FLUSH_WITHOUT_QUORUM));
         }
+        Ok(Some(ids).filter(|ids| !ids.is_empty()))
     }
 }
 
@@ -117,23 +118,21 @@ async fn read_topology(gateway: Rc<Gateway>, session: Rc<Session>) -> Result {
     Ok(())
 }
 
-/// Drops the indexes of those `flushes` that have succeeded according to `reply`, also if their client
-/// has left, and holds its output meanwhile. Its next command must wait for the returned future.
+/// Takes the `reply` to a client's flush. If that was executed, drops its indexes, also if the client
+/// has left, and holds the output meanwhile. The next command must wait for the returned future.
 #[cold]
 pub(crate) fn drop_indexes(
     gateway: &Rc<Gateway>,
     session: &Rc<Session>,
-    flushes: &[Flush],
+    ids: IndexIds,
     reply: &[u8],
 ) -> Option<LocalBoxFuture<'static, Result>> {
-    let succeeded = flushes.iter().filter(|flush| flush.has_succeeded(reply));
-    let scopes: Vec<_> = succeeded.map(|flush| flush.db).collect();
-    let commands = gateway.node_commands.upgrade().filter(|_| !scopes.is_empty())?;
+    let commands = gateway.node_commands.upgrade().filter(|_| is_executed(reply))?;
     let (clients, session) = (Rc::clone(&gateway.clients), Rc::clone(session));
     let (sender, receiver) = oneshot::channel::<()>();
     session.transport.begin_hold(HoldReason::Flush);
     gateway.tasks.spawn(async move {
-        if let Err(error) = commands.drop_indexes(scopes).await {
+        if let Err(error) = commands.drop_indexes(ids.into()).await {
             // Neither the reply nor an error would be true, so the client must see an unknown outcome.
             let (client, error) = (session.id, error.as_str());
             tracing::warn!(
@@ -152,4 +151,16 @@ pub(crate) fn drop_indexes(
         let _ = receiver.await;
         Ok(())
     }))
+}
+
+#[cfg(test)]
+#[test]
+fn flush_is_not_executed_if_its_request_fails_or_a_slot_is_sealed() {
+    let sealed = format!("-{}\r\n", error::SLOT_MIGRATING.as_str());
+    for reply in ["+OK\r\n", "*2\r\n-ERR other\r\n+OK\r\n"] {
+        assert!(is_executed(reply.as_bytes()), "{reply}");
+    }
+    for reply in [&sealed, &format!("*2\r\n+OK\r\n{sealed}"), "*-1\r\n", "_\r\n"] {
+        assert!(!is_executed(reply.as_bytes()), "{reply}");
+    }
 }

@@ -21,7 +21,7 @@ use crate::forwarding::{awaits_all_nodes, defer_completion};
 use crate::gateway::chunk::ParsedCommand;
 use crate::registry::node_error;
 use crate::registry::{CommandEntry, MultiRole, Pipelining};
-use crate::session::{ConnectionState, Flushes, HoldReason};
+use crate::session::{ConnectionState, HoldReason, IndexIds};
 
 const WAIT_FOR_REPLIES: StepResult = StepResult::ParkAndRetry(ConnectionState::Batch);
 
@@ -89,10 +89,10 @@ impl Runner<'_> {
         {
             return Some(step);
         }
-        match self.check_flush(entry, &args) {
+        match self.indexes_to_drop(entry, &args) {
             Ok(None) => {}
-            Ok(flushes) => {
-                self.session.waits.flushes.set(flushes);
+            Ok(indexes) => {
+                self.session.waits.indexes_to_drop.set(indexes);
                 is_pipelined = false;
             }
             Err(refusal) => return Some(self.refuse(entry, refusal, output)),
@@ -318,7 +318,7 @@ impl Runner<'_> {
         &mut self,
         client: &RefCell<Client>,
         (entry, args): (&CommandEntry, &Args<'_>),
-        flushes: Option<Flushes>,
+        indexes: Option<IndexIds>,
         output: &mut Vec<u8>,
     ) -> StepResult {
         let queued = self.session.transaction.borrow();
@@ -328,7 +328,7 @@ impl Runner<'_> {
         let is_local = !has_checks && !transaction.needs_data() && !self.observes_data(transaction);
         // The leader checks watched keys only at the start of a request, and later commands must
         // see the effect of node commands such as `SELECT`.
-        let has_barrier = self.is_barrier(transaction) || flushes.is_some();
+        let has_barrier = self.is_barrier(transaction) || indexes.is_some();
         let publishes = self.has_queued(|_, it| it.pipelining == Pipelining::AfterCommit);
         if publishes && let Some(step) = self.wait_for_subscriptions() {
             return step;
@@ -393,7 +393,7 @@ impl Runner<'_> {
         };
         let kind = UnitKind::Transaction(Box::new(forwarded));
         self.collect(client, entry, kind, |out| out.append(&mut commands));
-        self.session.waits.flushes.set(flushes);
+        self.session.waits.indexes_to_drop.set(indexes);
         self.gateway.unwatch(self.session);
         if has_barrier || command_count == 0 {
             StepResult::ParkAfter(ConnectionState::Batch)

@@ -266,7 +266,8 @@ impl<'a> Runner<'a> {
         if !IS_DIRECT && let Some(step) = self.poll(entry, parsed.args(input), output) {
             return Ok(step);
         }
-        let flushes = if IS_DIRECT { None } else { self.check_flush(entry, &parsed.args(input))? };
+        let indexes =
+            if IS_DIRECT { None } else { self.indexes_to_drop(entry, &parsed.args(input))? };
         self.prepare_to_join_batch(output)?;
         let request = parsed.request(input, entry.command_index, self.session.options.db.get());
         let may_block = !IS_DIRECT && entry.may_block(&request.args);
@@ -285,8 +286,8 @@ impl<'a> Runner<'a> {
         self.submit(&request, variant.map_or(writes, |it| !stays_read_only(entry, it)));
         Ok(if may_block {
             StepResult::ParkAfter(ConnectionState::FirstAttempt)
-        } else if flushes.is_some() {
-            self.session.waits.flushes.set(flushes);
+        } else if indexes.is_some() {
+            self.session.waits.indexes_to_drop.set(indexes);
             StepResult::ParkAfter(ConnectionState::Batch)
         } else {
             StepResult::Next

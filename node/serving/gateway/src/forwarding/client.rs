@@ -152,8 +152,8 @@ fn reply(
         return gateway.clients.evict_for_oversized_reply(session, reply_start);
     }
     write(&mut output);
-    if let Some(flushes) = session.waits.flushes.take() {
-        let removal = flush::drop_indexes(gateway, session, &flushes, &output[reply_start..]);
+    if let Some(indexes) = session.waits.indexes_to_drop.take() {
+        let removal = flush::drop_indexes(gateway, session, indexes, &output[reply_start..]);
         session.async_command.replace(removal);
     }
     apply_reply_mode(session, &mut output, reply_start);
@@ -319,8 +319,8 @@ async fn complete_on_all_nodes(
         }
     }
     session.leave_exec();
-    let flushes = session.waits.flushes.take().unwrap_or_default();
-    let removal = flush::drop_indexes(&gateway, &session, &flushes, &output);
+    let indexes = session.waits.indexes_to_drop.take();
+    let removal = indexes.and_then(|ids| flush::drop_indexes(&gateway, &session, ids, &output));
     if session.options.end_command() {
         gateway.clients.push_encoded(&session, &[&output]);
     }

@@ -156,9 +156,9 @@ impl ReplySink<Session> for Replies<'_> {
             call.client.leave_exec();
             self.gateway.instruments.monitor_exec(call.client, call.command, call.args);
         }
-        if let Some(flushes) = call.client.waits.flushes.take() {
+        if let Some(indexes) = call.client.waits.indexes_to_drop.take() {
             let reply = output.get(reply_start..).unwrap_or_default();
-            let removal = flush::drop_indexes(self.gateway, call.client, &flushes, reply);
+            let removal = flush::drop_indexes(self.gateway, call.client, indexes, reply);
             call.client.async_command.replace(removal);
         }
         // `CLIENT REPLY SKIP` is complete without a reply.

@@ -198,16 +198,8 @@ pub struct Activity {
     pub(crate) running_bytes: Cell<usize>,
 }
 
-/// A `FLUSHDB` or `FLUSHALL`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Flush {
-    /// `None` for all databases.
-    pub(crate) db: Option<u16>,
-    /// Its index in the reply to `EXEC`, if it is in a transaction.
-    pub(crate) position: Option<usize>,
-}
-
-pub(crate) type Flushes = Box<[Flush]>;
+/// The [IDs](quoris_topology::IndexRecord::id) of search indexes.
+pub(crate) type IndexIds = Box<[u64]>;
 
 /// The waits that a client's next commands have already completed.
 #[derive(Default)]
@@ -219,8 +211,8 @@ pub(crate) struct Waits {
     pub(crate) gateways_flushed: Cell<Option<bool>>,
     /// Its next command flushes, and whether the read of the search indexes for it has succeeded.
     pub(crate) has_current_indexes: Cell<Option<bool>>,
-    /// The flushes of its only request in flight that have search indexes to drop.
-    pub(crate) flushes: Cell<Option<Flushes>>,
+    /// The indexes that its only request in flight drops, if its flush is executed.
+    pub(crate) indexes_to_drop: Cell<Option<IndexIds>>,
     /// Its next command has passed a memory admission check only because its wait timed out.
     pub(crate) is_admission_overdue: Cell<bool>,
     /// When its next command, a read whose reply did not fit into memory, runs again.

@@ -4,8 +4,6 @@
 //! preceded it. The reply waits until the nodes that answer have it, so that the client's next
 //! command sees it on any of them.
 
-use std::collections::BTreeSet;
-
 use quoris_bus::ProposeError;
 use quoris_cluster::CommitError;
 use quoris_engine::spec::{
@@ -28,6 +26,9 @@ pub(super) const COMMANDS: &[NodeCommand] =
 
 const NOT_COMMITTED: CommandError = CommandError::fixed(
     "CLUSTERDOWN the indexes were not changed: the topology group has no reachable leader",
+);
+const OVERLOADED: CommandError = CommandError::fixed(
+    "TRYAGAIN the indexes were not changed: earlier changes are still waiting for the topology group",
 );
 const ALIAS_TOO_LONG: CommandError = CommandError::fixed("ERR the alias is too long");
 const ALIAS_BYTES_MAX: usize = 4096;
@@ -215,15 +216,9 @@ fn drop_index(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
     })
 }
 
-/// Drops the indexes of databases. `None` stands for all databases.
-pub(crate) async fn drop_all(server: &Server, scopes: &[Option<u16>]) -> Result {
-    let scopes = BTreeSet::from_iter(scopes);
-    commit(server, |indexes| {
-        let records = scopes.iter().flat_map(|db| indexes.in_scope(**db));
-        let remove = records.map(|record| record.id).collect();
-        Ok(IndexChange { remove, ..IndexChange::default() })
-    })
-    .await
+/// Drops the indexes with these IDs, if they still exist.
+pub(crate) async fn drop_all(server: &Server, ids: &[u64]) -> Result {
+    commit(server, |_| Ok(IndexChange { remove: ids.to_vec(), ..IndexChange::default() })).await
 }
 
 fn set_alias(cx: &mut NodeCx<'_>, args: Args<'_>, may_exist: bool) -> Result<Outcome> {
@@ -303,9 +298,10 @@ async fn commit(server: &Server, change: impl Fn(&Indexes) -> Result<IndexChange
     let cluster = &server.gateway.cluster;
     let limit = server.gateway.config.borrow().standalone_timeout();
     let limit = limit.max(cluster.peers.timing().quorum_timeout());
-    let deadline = &cluster.peers.deadline(limit, cluster.groups.voters());
+    let new_deadline = || cluster.peers.deadline(limit, cluster.groups.voters());
     // This node's changes would only conflict with each other.
-    let turn = server.search.changes.lock().await;
+    let turn = new_deadline().run(server.search.changes.lock()).await.map_err(|_| OVERLOADED)?;
+    let deadline = &new_deadline();
     let id = server.entropy.next_u64();
     let version = loop {
         let topology = cluster.view.topology();

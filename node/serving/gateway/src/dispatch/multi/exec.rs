@@ -278,13 +278,13 @@ impl Runner<'_> {
         if self.has_queued(|_, it| it.command.spec.group == Group::Search) {
             return self.exec_searches(entry, args, output);
         }
-        let flushes = match self.check_queued_flushes() {
-            Ok(flushes) => flushes,
+        let indexes = match self.indexes_to_drop_in_exec() {
+            Ok(indexes) => indexes,
             Err(Refusal::Wait(reason)) => return StepResult::ParkAndRetry(reason),
             Err(Refusal::Reject(error)) => return self.abort_with_cause(entry, &error, output),
         };
         if let Some(client) = self.session.standalone() {
-            return self.forward_transaction(client, (entry, args), flushes, output);
+            return self.forward_transaction(client, (entry, args), indexes, output);
         }
         let plan = match self.check_exec(&conditions, output) {
             Ok(plan) => plan,
@@ -317,8 +317,8 @@ impl Runner<'_> {
             return self.start_read_only(transaction, entry, args, output);
         }
         self.join_batch(&transaction, entry, args);
-        let is_barrier = flushes.is_some() || self.is_barrier(&transaction);
-        self.session.waits.flushes.set(flushes);
+        let is_barrier = indexes.is_some() || self.is_barrier(&transaction);
+        self.session.waits.indexes_to_drop.set(indexes);
         if let Some(stamp_ms) = stamp_ms {
             self.gateway.service.propose_at(stamp_ms);
         } else if !is_barrier {
