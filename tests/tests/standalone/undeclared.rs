@@ -76,6 +76,29 @@ fn a_script_finds_and_deletes_many_keys() {
     assert_eq!(client.call(&format!("EVAL \"{delete}\" 0; DBSIZE")), "[2001 0]; 0");
 }
 
+#[test]
+fn a_script_scans_a_large_value_by_the_type_that_has_replaced_it() {
+    let cluster = start(3, 1, &["--script-time-limit", "0"]);
+    let client = &mut connect(&cluster, 0);
+    let large = "x".repeat(20_000);
+    for overwrite in [
+        "'SET', '{a}list', 1",
+        "'SET', '{a}list', 1, 'KEEPTTL'",
+        "'SETEX', '{a}list', 1000, 1",
+        "'RENAME', '{a}string', '{a}list'",
+    ] {
+        client.call(&format!("FLUSHALL; RPUSH {{a}}list {large}; SET {{a}}string {large}"));
+        let script = eval(&format!(
+            "local function scan(type) local page, count = {{0}}, 0 \
+                repeat page = redis.call('SCAN', page[1], 'MATCH', '*list', 'TYPE', type) \
+                    count = count + #page[2] \
+                until page[1] == '0' return count end \
+            redis.call({overwrite}) return {{scan('list'), scan('string')}}"
+        ));
+        assert_eq!(client.call(&script), "[0 1]", "{overwrite}");
+    }
+}
+
 /// Starts a script that continues with `rest` once the key `{c}go` exists, which it does not lock.
 fn start_waiting_script(client: &mut Client, observer: &mut Client, rest: &str) {
     let started = observer.call("INFO commandstats");

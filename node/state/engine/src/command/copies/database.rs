@@ -41,6 +41,17 @@ impl Copies {
         reply: &mut Writer<'_>,
     ) -> Result {
         let (db, mut encoded) = (local.view(|cx| cx.db), Vec::new());
+        let filters_types = args.find_keyword(2, "type").is_some();
+        // The shard would filter such a key by its old type, and a placeholder has no type.
+        let is_type_unknown = |at: &usize| {
+            let key = self.key(*at);
+            key.db == db && key.is_remote.get() && key.may_be_retyped.get()
+        };
+        let checked = if filters_types { self.keys.borrow().len() } else { 0 };
+        let unknown: Vec<_> = (0..checked).filter(is_type_unknown).collect();
+        if !unknown.is_empty() {
+            return self.abandon_command(Abandonment::NeedsCopies(unknown), reply);
+        }
         encode_command(&mut encoded, args.from(0));
         let Some(response) =
             self.request(ShardRequest::ReadDatabase { db, merge, command: encoded })
@@ -78,7 +89,6 @@ impl Copies {
             }
             _ => return forward_reply(answer, reply),
         };
-        let filters_types = args.find_keyword(2, "type").is_some();
         let is_new = |it: &&[u8]| {
             self.find(db, bulk(it)).map(|at| self.key(at)).is_some_and(|key| {
                 let is_retyped =

@@ -151,6 +151,8 @@ struct Key {
     /// Its type on its shard, which is empty for a remote key, or `None` if it is missing there.
     stored_type: Option<&'static str>,
     is_remote: Cell<bool>,
+    /// A command may have replaced its remote value with one of another type.
+    may_be_retyped: Cell<bool>,
     /// Its memory on its shard, after the remote writes.
     bytes: Cell<usize>,
     /// The [number](Copies::command_number) of the last command that has declared or locked it.
@@ -230,6 +232,7 @@ impl Copies {
                 type_of(local, key.db, name)
             },
             is_remote: key.remote_bytes.is_some().into(),
+            may_be_retyped: false.into(),
             bytes: key.remote_bytes.unwrap_or(bytes).into(),
             last_user: self.command_number.clone(),
             call_count: 0.into(),

@@ -67,6 +67,8 @@ impl Copies {
         let is_beside = |at: usize| self.is_remote(at) && self.key(at).shard == key.shard;
         let has_one_database = command.target_database(&args).is_none();
         if has_one_database && uses.iter().all(|(at, _)| is_beside(*at)) {
+            let overwritten = uses.iter().filter(|(_, access)| *access == KeyAccess::OVERWRITE);
+            overwritten.for_each(|(at, _)| self.key(*at).may_be_retyped.set(true));
             return self.call(local, (largest, time_ms), &BTreeSet::new(), args, reply);
         }
         if let Some(result) = self.run_by_key(local, command, args, &needed, reply) {
