@@ -8,6 +8,7 @@
 mod disk_monitor;
 pub mod event_log;
 mod seeds;
+mod tasks;
 mod threads;
 mod ticks;
 mod transport;
@@ -23,6 +24,7 @@ use tokio::sync::watch;
 pub use self::disk_monitor::{DiskMonitor, DiskOperation};
 use self::event_log::EventLog;
 pub use self::seeds::SeedSequence;
+pub use self::tasks::{SpawnBoxed, spawn, spawn_local};
 pub use self::threads::{
     Durability, Offload, SyncerFactory, ThreadSpawner, spawn_thread, sync_inline, sync_on_threads,
 };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quoris_cluster::Identity;
 use quoris_config::Config;
 use quoris_consensus::Stage;
-use quoris_env::{Env, Exit, StopHandle, Transport};
+use quoris_env::{Env, Exit, SpawnBoxed as _, StopHandle, Transport};
 use quoris_gateway::observe::traces::EntryStage;
 use quoris_gateway::process::Process;
 use quoris_gateway::registry::RenameError;
@@ -185,23 +185,23 @@ impl Server {
     /// Starts the tasks that clients need even before the shard's data is loaded.
     pub fn start_client_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         self.gateway.start_tasks(tasks);
-        tasks.spawn_local(close_listeners_on_drop(Rc::clone(self)));
+        tasks.spawn_boxed(close_listeners_on_drop(Rc::clone(self)));
     }
 
     /// Starts the remaining tasks. The shard's Raft group must be running.
     pub fn start_background_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         quoris_request_path::spawn_tasks(&self.service, tasks);
-        tasks.spawn_local(cron::run(Rc::clone(self)));
-        tasks.spawn_local(storage_faults::run(Rc::clone(self)));
-        tasks.spawn_local(file_edits::replicate_users(Rc::clone(self)));
-        tasks.spawn_local(file_edits::replicate_settings(Rc::clone(self)));
-        tasks.spawn_local(cluster_settings::follow(Rc::clone(self)));
-        tasks.spawn_local(defrag::run(Rc::clone(self)));
-        tasks.spawn_local(upstream::run(Rc::clone(&self.upstream)));
-        tasks.spawn_local(large_entries::make_room(Rc::clone(self)));
-        tasks.spawn_local(samples::run(Rc::clone(self)));
-        tasks.spawn_local(saves::run(Rc::clone(self)));
-        tasks.spawn_local(archive::run(Rc::clone(self)));
+        tasks.spawn_boxed(cron::run(Rc::clone(self)));
+        tasks.spawn_boxed(storage_faults::run(Rc::clone(self)));
+        tasks.spawn_boxed(file_edits::replicate_users(Rc::clone(self)));
+        tasks.spawn_boxed(file_edits::replicate_settings(Rc::clone(self)));
+        tasks.spawn_boxed(cluster_settings::follow(Rc::clone(self)));
+        tasks.spawn_boxed(defrag::run(Rc::clone(self)));
+        tasks.spawn_boxed(upstream::run(Rc::clone(&self.upstream)));
+        tasks.spawn_boxed(large_entries::make_room(Rc::clone(self)));
+        tasks.spawn_boxed(samples::run(Rc::clone(self)));
+        tasks.spawn_boxed(saves::run(Rc::clone(self)));
+        tasks.spawn_boxed(archive::run(Rc::clone(self)));
         self.init_tracing();
     }
 

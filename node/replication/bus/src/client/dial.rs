@@ -132,7 +132,7 @@ impl<T: Transport> Dialer<T> {
             .initial_connection_window_size(window)
             .handshake(TokioIo::new(stream));
         let (sender, connection) = http2.await.map_err(io::Error::other)?;
-        tokio::spawn(async move {
+        quoris_env::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "bus connection failed");
             }

@@ -123,7 +123,7 @@ impl Link {
             return;
         }
         state.probed_at = Some(Instant::now());
-        tokio::spawn(async move {
+        quoris_env::spawn(async move {
             let mut request = Request::new(Body::empty());
             *request.uri_mut() = origin();
             if deadline.run(dialed.sender.send_request(request)).await.is_err() {
@@ -159,7 +159,7 @@ impl Link {
                 }
             }
             let start = || {
-                let task = tokio::spawn(Arc::clone(self).reconnect(peers.clone()));
+                let task = quoris_env::spawn(Arc::clone(self).reconnect(peers.clone()));
                 let result = task.map(|joined| joined.map_err(io::Error::other)?);
                 result.boxed().shared()
             };
@@ -281,7 +281,7 @@ impl tower::Service<Request<Body>> for Channel {
                 request.headers_mut().insert(TARGET_HEADER, link.target.into());
                 let (body, forward) = relay(std::mem::take(request.body_mut()));
                 *request.body_mut() = body;
-                tokio::spawn(forward);
+                quoris_env::spawn(forward);
             }
             let response = connection.dialed.sender.send_request(request).await?;
             if responder(response.headers()).is_some_and(|node| node != link.target) {

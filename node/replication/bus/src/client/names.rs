@@ -51,7 +51,7 @@ impl NameCache {
         let name = names.entry(host.to_owned()).or_default();
         name.running.take_if(|lookup| lookup.started_at.elapsed() >= LOOKUP_RETRY_INTERVAL);
         let lookup = name.running.get_or_insert_with(|| {
-            let task = tokio::spawn(self.clone().refresh(transport.clone(), host.to_owned()));
+            let task = quoris_env::spawn(self.clone().refresh(transport.clone(), host.to_owned()));
             let result = task.map(|joined| Ok(joined.map_err(io::Error::other)??));
             Lookup { started_at: Instant::now(), result: result.boxed().shared() }
         });

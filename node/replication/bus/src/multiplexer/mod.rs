@@ -94,7 +94,7 @@ impl IoThread {
         let (sender, mut tasks) = mpsc::unbounded_channel();
         let run = async move {
             while let Some(task) = tasks.recv().await {
-                tokio::spawn(task);
+                quoris_env::spawn(task);
             }
         };
         spawner(name, run.boxed())?;

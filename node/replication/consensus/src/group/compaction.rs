@@ -178,7 +178,7 @@ pub(super) fn start_archiver(
         options: archive,
         handle,
     };
-    tokio::spawn(env.scope.run(archiver.run(env.scope.next_seed())));
+    quoris_env::spawn(env.scope.run(archiver.run(env.scope.next_seed())));
     Some(hold)
 }
 

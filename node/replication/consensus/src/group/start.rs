@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use futures::future::LocalBoxFuture;
-use openraft::storage::RaftLogStorage;
+use openraft::storage::RaftLogStorage as _;
 use openraft::{Config, SnapshotPolicy};
 use quoris_bus::Timing;
 use quoris_storage::{GroupWatermark, Log, LostWrites, Snapshots};
@@ -50,7 +50,7 @@ use crate::snapshot::stream::{SnapshotRequest, SnapshotSource};
 use crate::types::error::GroupError;
 use crate::types::outcome::{CommittedTags, OutcomeCallback};
 use crate::types::raft_state::RaftState;
-use crate::types::{TypeConfig, supersedes, to_position};
+use crate::types::{supersedes, to_position};
 
 /// The storage components of a group, which are opened first.
 struct StorageParts {
@@ -139,7 +139,7 @@ impl GroupHandle {
         let restored = adapter.applied().map(|last| LogIndex(last.index));
         assert!(store.purged() <= restored, "the log reaches back to the restored state");
         let memory = memory.map(|(log, snapshots, requests)| {
-            tokio::spawn(adapter.stream_snapshots(log.clone(), requests));
+            quoris_env::spawn(adapter.stream_snapshots(log.clone(), requests));
             MemoryRetention {
                 log,
                 snapshots,
@@ -235,7 +235,7 @@ impl GroupHandle {
         if is_quarantined {
             // The leases that this node may have granted before it restarted must expire first.
             let (raft, election_gate) = (raft.clone(), election_gate.clone());
-            tokio::spawn(env.scope.run(async move {
+            quoris_env::spawn(env.scope.run(async move {
                 tokio::time::sleep(longest_lease).await;
                 election::lift_quarantine(&raft, &election_gate);
             }));
@@ -252,7 +252,7 @@ impl GroupHandle {
             cutoff,
             budget: budget.clone(),
         };
-        tokio::spawn(env.scope.run(compactor.run(tasks)));
+        quoris_env::spawn(env.scope.run(compactor.run(tasks)));
         let (state_sender, raft_state) = watch::channel(RaftState::from_raft(&raft, &lease, None));
         let publish_task = status::publish_state(
             raft.clone(),
@@ -261,8 +261,8 @@ impl GroupHandle {
             (stall_heartbeats.clone(), followers.clone()),
             state_sender,
         );
-        tokio::spawn(env.scope.run(publish_task));
-        tokio::spawn(env.scope.run(Arc::clone(&integrity).run(raft_state.clone())));
+        quoris_env::spawn(env.scope.run(publish_task));
+        quoris_env::spawn(env.scope.run(Arc::clone(&integrity).run(raft_state.clone())));
         let catch_up = CatchUp {
             route: options.route(),
             timing: options.timing,
@@ -271,11 +271,13 @@ impl GroupHandle {
             is_pending: Arc::new(AtomicBool::new(is_shard)),
         };
         if is_shard {
-            tokio::spawn(env.scope.run(catch_up.clone().run(raft_state.clone())));
-            tokio::spawn(env.disk_health.clone().track_voters(options.route(), raft_state.clone()));
+            quoris_env::spawn(env.scope.run(catch_up.clone().run(raft_state.clone())));
+            quoris_env::spawn(
+                env.disk_health.clone().track_voters(options.route(), raft_state.clone()),
+            );
         }
         if let Some(resumer) = &resumer {
-            tokio::spawn(env.scope.run(Arc::clone(resumer).run(raft_state.clone())));
+            quoris_env::spawn(env.scope.run(Arc::clone(resumer).run(raft_state.clone())));
         }
         let leader_probe = LeaderProbe {
             group: options.group.clone(),
@@ -287,7 +289,7 @@ impl GroupHandle {
             election_gate: election_gate.clone(),
         };
         // As local tasks, these two stop in a simulated stall, as they do in a real one.
-        tokio::task::spawn_local(env.scope.run(leader_probe.run(raft_state.clone())));
+        quoris_env::spawn_local(env.scope.run(leader_probe.run(raft_state.clone())));
         let timers = Timers {
             me: options.raft_id,
             raft: raft.clone(),
@@ -297,9 +299,9 @@ impl GroupHandle {
             liveness: Arc::clone(env.peers.liveness()),
             stall_heartbeats: stall_heartbeats.clone(),
         };
-        tokio::task::spawn_local(env.scope.run(timers.run(raft_state.clone())));
+        quoris_env::spawn_local(env.scope.run(timers.run(raft_state.clone())));
         if longest_lease > timeout {
-            tokio::spawn(election::record_shorter_promise(
+            quoris_env::spawn(election::record_shorter_promise(
                 vote_store,
                 longest_lease,
                 timeout,
@@ -320,7 +322,7 @@ impl GroupHandle {
             tags,
             on_outcome,
         };
-        tokio::spawn(env.scope.run(proposer.run(proposal_queue)));
+        quoris_env::spawn(env.scope.run(proposer.run(proposal_queue)));
         Ok(Self(Arc::new(Inner {
             export_dir,
             resumer,
@@ -464,12 +466,7 @@ async fn start_raft(
         log_bounds: store.bounds(),
     };
     let config = Arc::new(raft_config(options, env.limits.entries_per_append)?);
-    let me = options.raft_id;
-    let raft = match store {
-        LogStore::Segments(log) => build_raft(me, config, network, log.clone(), adapter).await,
-        LogStore::Meta(log) => build_raft(me, config, network, log.clone(), adapter).await,
-        LogStore::Memory(log) => build_raft(me, config, network, log.clone(), adapter).await,
-    }?;
+    let raft = build_raft(options.raft_id, config, network, store.clone(), adapter).await?;
     views.attach_raft(&raft);
     let voters =
         raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect());
@@ -477,11 +474,11 @@ async fn start_raft(
     Ok((raft, voters))
 }
 
-async fn build_raft<L: RaftLogStorage<TypeConfig>>(
+async fn build_raft(
     me: RaftId,
     config: Arc<Config>,
     network: NetworkFactory,
-    mut log: L,
+    mut log: LogStore,
     adapter: MachineAdapter,
 ) -> Result<Raft, GroupError> {
     // The node may have crashed after storing a leader's snapshot, but before truncating

@@ -301,7 +301,7 @@ impl GroupHandle {
     /// [resumes](crate::resume) from this node.
     fn step_down_after(&self, delay: Duration, term: Term, successor: RaftId) {
         let (raft, lease) = (self.0.raft.clone(), self.0.lease.clone());
-        tokio::spawn(self.0.scope.run(async move {
+        quoris_env::spawn(self.0.scope.run(async move {
             sleep(delay).await;
             if lease.leader_term() == Some(term) {
                 let last_index = raft.metrics().borrow_watched().last_log_index;

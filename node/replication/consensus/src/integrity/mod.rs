@@ -150,9 +150,9 @@ impl Integrity {
         let Some(view) = view else { return Ok(()) };
         // On a task of its own, so that a stream that breaks does not abandon a copy half-way.
         let this = Arc::clone(self);
-        tokio::spawn(
-            async move { this.compare_with_view(Term(leader_vote.leader_id.term), view).await },
-        )
+        quoris_env::spawn(async move {
+            this.compare_with_view(Term(leader_vote.leader_id.term), view).await
+        })
         .await?
     }
 

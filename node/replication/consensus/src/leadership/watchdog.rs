@@ -194,7 +194,7 @@ impl Shared {
                 let permits = in_flight.entry(heartbeat.route.to);
                 let permits = permits.or_insert_with(|| Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
                 if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
-                    tokio::spawn(send_heartbeat(peers.clone(), heartbeat, permit));
+                    quoris_env::spawn(send_heartbeat(peers.clone(), heartbeat, permit));
                 }
             }
         }

@@ -4,6 +4,7 @@
 
 pub(crate) mod budget;
 pub(crate) mod cache_retention;
+mod dispatch;
 mod membership;
 mod memory;
 mod meta;

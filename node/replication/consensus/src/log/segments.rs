@@ -247,7 +247,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
         if let Some(large) =
             records.iter().rfind(|record| record.payload.len() >= LARGE_ENTRY_BYTES)
         {
-            tokio::spawn(evict_when_applied(Arc::downgrade(&self.0), large.index));
+            quoris_env::spawn(evict_when_applied(Arc::downgrade(&self.0), large.index));
         }
         let ticket = {
             let mut log = self.log();
@@ -292,7 +292,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
             Some(purge) if purge.must_precede_append() => self.0.end_purge(purge.run()),
             Some(purge) => {
                 let (store, release) = (Arc::downgrade(&self.0), self.begin_release());
-                tokio::spawn(purge_in_background(store, purge, self.0.offload, release));
+                quoris_env::spawn(purge_in_background(store, purge, self.0.offload, release));
                 Ok(())
             }
         }
@@ -311,7 +311,7 @@ impl Inner {
 
     fn remove_in_background(&self, obsolete: ObsoleteFiles) {
         if !obsolete.is_empty() {
-            tokio::spawn(remove_segments(obsolete, self.offload, Arc::clone(&self.releases)));
+            quoris_env::spawn(remove_segments(obsolete, self.offload, Arc::clone(&self.releases)));
         }
     }
 }

@@ -16,7 +16,7 @@ use quoris_storage::{GroupWatermark, Log, LogOptions, MemoryDisk, Meta, Snapshot
 use quoris_types::{GroupId, LogPosition, RaftId};
 use tokio::sync::mpsc;
 
-use super::{AsyncMeta, MetaLogStore, SegmentStore, VoteStore, clamp_range};
+use super::{AsyncMeta, LogStore, MetaLogStore, SegmentStore, VoteStore, clamp_range};
 use crate::Stamp;
 use crate::disk::fault::GroupFault;
 use crate::leadership::lease::Lease;
@@ -123,41 +123,41 @@ impl StoreParts {
     }
 }
 
-struct SegmentStoreBuilder;
-
-impl StoreBuilder<TypeConfig, SegmentStore, MachineAdapter> for SegmentStoreBuilder {
-    async fn build(&self) -> Result<((), SegmentStore, MachineAdapter), StorageError<TypeConfig>> {
-        let parts = StoreParts::open(&MemoryDisk::new());
-        let dir = Path::new("snapshots");
-        let snapshots = Snapshots::open(parts.disk.clone(), dir, &parts.group.0).unwrap();
-        let machine = parts.machine_adapter(SnapshotStore::in_files(
-            snapshots,
-            parts.group.clone(),
-            Offload::Inline,
-        ));
-        Ok(((), parts.segment_store(), machine))
-    }
+/// One builder for both stores, so that the suite is compiled once.
+enum Builder {
+    Segments,
+    Meta,
 }
 
-struct MetaLogStoreBuilder;
-
-impl StoreBuilder<TypeConfig, MetaLogStore, MachineAdapter> for MetaLogStoreBuilder {
-    async fn build(&self) -> Result<((), MetaLogStore, MachineAdapter), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, MachineAdapter> for Builder {
+    async fn build(&self) -> Result<((), LogStore, MachineAdapter), StorageError<TypeConfig>> {
         let parts = StoreParts::open(&MemoryDisk::new());
-        let machine =
-            parts.machine_adapter(SnapshotStore::in_meta(parts.meta.clone(), &parts.group));
-        Ok(((), parts.meta_log_store(), machine))
+        let (log, snapshots) = match self {
+            Builder::Segments => {
+                let dir = Path::new("snapshots");
+                let files = Snapshots::open(parts.disk.clone(), dir, &parts.group.0).unwrap();
+                (
+                    LogStore::Segments(parts.segment_store()),
+                    SnapshotStore::in_files(files, parts.group.clone(), Offload::Inline),
+                )
+            }
+            Builder::Meta => (
+                LogStore::Meta(parts.meta_log_store()),
+                SnapshotStore::in_meta(parts.meta.clone(), &parts.group),
+            ),
+        };
+        Ok(((), log, parts.machine_adapter(snapshots)))
     }
 }
 
 #[tokio::test(unhandled_panic = "shutdown_runtime")]
 async fn segment_store_passes_openraft_suite() {
-    Suite::test_all(SegmentStoreBuilder).await.unwrap();
+    Suite::test_all(Builder::Segments).await.unwrap();
 }
 
 #[tokio::test(unhandled_panic = "shutdown_runtime")]
 async fn meta_store_passes_openraft_suite() {
-    Suite::test_all(MetaLogStoreBuilder).await.unwrap();
+    Suite::test_all(Builder::Meta).await.unwrap();
 }
 
 fn entry(term: u64, index: u64, len: usize) -> Entry {

@@ -77,7 +77,7 @@ impl AsyncRuntime for YieldingRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        quoris_env::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -203,7 +203,7 @@ impl SnapshotStore {
         }
         let (chunks, queue) = mpsc::channel(QUEUED_CHUNKS_MAX);
         let writer_task =
-            tokio::spawn(async move { offload.run(move || write_all(writer, queue)).await? });
+            quoris_env::spawn(async move { offload.run(move || write_all(writer, queue)).await? });
         Ok(SnapshotSink::Thread { chunks, writer_task })
     }
 

@@ -235,7 +235,7 @@ impl ParkedClients {
         let pauses_all = matches!(current, Pause::All(_)) || matches!(pause, Pause::All(_));
         self.pause.set(if pauses_all { Pause::All(deadline) } else { Pause::Writes(deadline) });
         let parked = Rc::downgrade(self);
-        tokio::task::spawn_local(async move {
+        quoris_env::spawn_local(async move {
             tokio::time::sleep_until(deadline).await;
             if let Some(parked) = parked.upgrade()
                 && parked.current_pause() == Pause::Off

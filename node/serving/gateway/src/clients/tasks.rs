@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
+use quoris_env::SpawnBoxed as _;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -29,7 +30,7 @@ impl Tasks {
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         if let Some(tasks) = &mut *self.running.borrow_mut() {
             while tasks.try_join_next().is_some() {}
-            tasks.spawn_local(task);
+            tasks.spawn_boxed(task);
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::{AbortHandle, Abortable};
 use quoris_config::{Config, TlsClientAuth};
 use quoris_engine::CommandError;
-use quoris_env::Transport;
+use quoris_env::{SpawnBoxed as _, Transport};
 use quoris_forwarding::gateway::Client;
 use tokio::io::{AsyncWriteExt as _, DuplexStream};
 use tokio::task::{JoinSet, yield_now};
@@ -128,7 +128,7 @@ fn open(
     let (abort, registration) = AbortHandle::new_pair();
     let mut guard =
         gateway.clients.unauthenticated.register(peer.ip(), CloseHandle::Handshake(abort));
-    handshakes.spawn_local(async move {
+    handshakes.spawn_boxed(async move {
         let charge = |bytes| gateway.clients.unauthenticated.charge(&guard, bytes);
         let handshake = Abortable::new(gateway.tls.handshake(stream, peer, charge), registration);
         let Ok(Some((common_name, stream))) = handshake.await else { return };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quoris_bus::PubSubHandler;
 use quoris_cluster::RoutingChange;
+use quoris_env::SpawnBoxed as _;
 use quoris_shard_api::UnblockReason;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -24,19 +25,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 impl Gateway {
     /// Starts the tasks that clients need, even before the shard's data is loaded.
     pub fn start_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
-        tasks.spawn_local(flush::run(Rc::clone(self)));
-        tasks.spawn_local(pubsub::run(Rc::clone(&self.pubsub)));
-        tasks.spawn_local(Rc::clone(&self.clients).enforce_authentication_timeout());
-        tasks.spawn_local(Rc::clone(&self.tasks).spawn_queued());
-        tasks.spawn_local(release::release_clients(Rc::clone(self)));
+        tasks.spawn_boxed(flush::run(Rc::clone(self)));
+        tasks.spawn_boxed(pubsub::run(Rc::clone(&self.pubsub)));
+        tasks.spawn_boxed(Rc::clone(&self.clients).enforce_authentication_timeout());
+        tasks.spawn_boxed(Rc::clone(&self.tasks).spawn_queued());
+        tasks.spawn_boxed(release::release_clients(Rc::clone(self)));
         let ports = self.ports.get();
         if ports.main_standalone() != 0 || ports.has_sentinel() {
-            tasks.spawn_local(sentinel::monitor(Rc::clone(self)));
+            tasks.spawn_boxed(sentinel::monitor(Rc::clone(self)));
         }
         if let Some(siblings) = self.instruments.process().siblings()
             && ports.main_standalone() != 0
         {
-            tasks.spawn_local(spread::serve_siblings(Rc::clone(self), siblings));
+            tasks.spawn_boxed(spread::serve_siblings(Rc::clone(self), siblings));
         }
         forwarding::start_tasks(self, tasks);
     }

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
-use quoris_env::Transport;
+use quoris_env::{SpawnBoxed as _, Transport};
 use tokio::task::JoinSet;
 
 use super::accept::{has_tcp_port, listen};
@@ -70,7 +70,7 @@ impl Listeners {
         let mut accept_tasks = self.accept_tasks.borrow_mut();
         let has_port = has_tcp_port(&gateway.config.borrow());
         for listener in listeners.into_iter().filter(|it| has_port || it.directive != "port") {
-            accept_tasks.spawn_local((listener.accept)(Rc::clone(gateway)));
+            accept_tasks.spawn_boxed((listener.accept)(Rc::clone(gateway)));
         }
     }
 

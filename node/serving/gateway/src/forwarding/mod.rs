@@ -19,6 +19,7 @@ mod route;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_env::SpawnBoxed as _;
 use quoris_forwarding::Link;
 use quoris_types::RaftId;
 use tokio::task::JoinSet;
@@ -34,12 +35,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const CHUNK_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) fn start_tasks(gateway: &Rc<Gateway>, tasks: &mut JoinSet<()>) {
-    tasks.spawn_local(inbound::expire_sessions(Rc::clone(gateway)));
-    tasks.spawn_local(participant::resolve_overdue(Rc::clone(gateway)));
+    tasks.spawn_boxed(inbound::expire_sessions(Rc::clone(gateway)));
+    tasks.spawn_boxed(participant::resolve_overdue(Rc::clone(gateway)));
     if gateway.ports.get().main_standalone() != 0 {
-        tasks.spawn_local(coordinator::run(Rc::clone(gateway)));
-        tasks.spawn_local(outbound::maintain_streams(Rc::clone(gateway)));
-        tasks.spawn_local(outbound::retry_held_clients(Rc::clone(gateway)));
+        tasks.spawn_boxed(coordinator::run(Rc::clone(gateway)));
+        tasks.spawn_boxed(outbound::maintain_streams(Rc::clone(gateway)));
+        tasks.spawn_boxed(outbound::retry_held_clients(Rc::clone(gateway)));
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use quoris_bus::{ForwardedId, LeaderFrames};
 use quoris_engine::sessions::RequestId;
+use quoris_env::SpawnBoxed as _;
 use quoris_forwarding::gateway::{Client, Event, Forwarder, Room, Settlement};
 use quoris_forwarding::{Link, Reassembly};
 use quoris_proto::forwarding as wire;
@@ -40,7 +41,7 @@ pub(super) async fn maintain_streams(gateway: Rc<Gateway>) {
             });
         }
         for shard in [own_shard].into_iter().chain(topology.shards().iter().map(|it| it.id)) {
-            let start = || tasks.spawn_local(maintain_stream(Rc::clone(&gateway), shard));
+            let start = || tasks.spawn_boxed(maintain_stream(Rc::clone(&gateway), shard));
             running.entry(shard).or_insert_with(start);
         }
         while tasks.try_join_next().is_some() {}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use quoris_bus::{InterestStream, PubSubHandler, PublishStream};
-use quoris_env::next_tick;
+use quoris_env::{SpawnBoxed as _, next_tick};
 use quoris_proto::pubsub as wire;
 use quoris_types::RaftId;
 use send_wrapper::SendWrapper;
@@ -37,14 +37,14 @@ pub(super) struct Inbound {
 pub(crate) async fn run(pubsub: Rc<PubSub>) {
     let mut topology = pubsub.cluster.view.changes();
     let mut tasks = JoinSet::new();
-    tasks.spawn_local(release_replies(Rc::clone(&pubsub)));
-    tasks.spawn_local(tick(Rc::clone(&pubsub)));
+    tasks.spawn_boxed(release_replies(Rc::clone(&pubsub)));
+    tasks.spawn_boxed(tick(Rc::clone(&pubsub)));
     let mut outgoing: BTreeMap<RaftId, AbortHandle> = BTreeMap::new();
     loop {
         topology.borrow_and_update();
         reconcile_peers(&pubsub, &mut tasks, &mut outgoing);
         for inbound in pubsub.accepted.take() {
-            tasks.spawn_local(receive(Rc::clone(&pubsub), inbound));
+            tasks.spawn_boxed(receive(Rc::clone(&pubsub), inbound));
         }
         tokio::select! {
             biased;
@@ -111,7 +111,7 @@ fn reconcile_peers(
             let peer = Peer::new(pubsub.cluster.peers.next_seed(), pubsub.queue_bytes_max, missed);
             let peer = Rc::new(RefCell::new(peer));
             peers.insert(id, Rc::clone(&peer));
-            streams.spawn_local(maintain_stream(Rc::clone(pubsub), id, peer))
+            streams.spawn_boxed(maintain_stream(Rc::clone(pubsub), id, peer))
         });
     }
 }

@@ -52,6 +52,7 @@ use quoris_backoff::Backoff;
 use quoris_bus::ProposeError;
 use quoris_cluster::Cluster;
 use quoris_engine::{SlotChange, SlotSet, SlotState};
+use quoris_env::SpawnBoxed as _;
 use quoris_topology::migration::{LocalSlotState, Side, Step};
 use quoris_topology::{JobId, Migration};
 use quoris_types::Term;
@@ -153,7 +154,7 @@ impl Migrations {
             self.notify();
             for (id, side) in self.unsettled_jobs() {
                 if running.insert(TaskId::Job(id, side)) {
-                    tasks.spawn_local(Rc::clone(&self).run_job(id, side));
+                    tasks.spawn_boxed(Rc::clone(&self).run_job(id, side));
                 }
             }
             self.has_running_jobs.set(!running.is_empty());
@@ -163,7 +164,7 @@ impl Migrations {
                 incoming = stream_receiver.recv() => {
                     let Some(incoming) = incoming else { return };
                     let migrations = Rc::downgrade(&self);
-                    tasks.spawn_local(async move {
+                    tasks.spawn_boxed(async move {
                         if let Some(migrations) = migrations.upgrade() {
                             migrations.receiver.receive(&migrations.access, incoming).await;
                         }

@@ -17,7 +17,7 @@ use futures::{StreamExt as _, stream};
 use quoris_cluster::MigrationProgress;
 use quoris_engine::SentScripts;
 use quoris_engine::{ExportProgress, Rng, SlotChange, SlotSet};
-use quoris_env::{MigrationLimits, next_tick};
+use quoris_env::{MigrationLimits, SpawnBoxed as _, next_tick};
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_proto::migration::{ChunkAck, MigrationChunk, Script};
 use quoris_topology::migration::{LocalSlotState, Phase, Side, SourceAction, Step};
@@ -189,7 +189,7 @@ impl SlotSender {
         let channel = Rc::<TransferChannel>::default();
         let mut streams = JoinSet::new();
         let (clock, route) = (Rc::clone(&self.clock), (job.id, attempt, job.to));
-        streams.spawn_local(maintain_stream(Rc::clone(access), clock, route, Rc::clone(&channel)));
+        streams.spawn_boxed(maintain_stream(Rc::clone(access), clock, route, Rc::clone(&channel)));
         // The cause of the previous attempt's failure may persist.
         let mut backoff = access.cluster.peers.backoff(ATTEMPT_DELAY, ATTEMPT_DELAY * 2);
         let delay = (1..attempt.min(4)).map(|_| backoff.next_delay()).last().unwrap_or_default();

@@ -8,6 +8,7 @@ use futures::future::LocalBoxFuture;
 use quoris_consensus::{GroupHandle, RaftState};
 use quoris_engine::Slot;
 use quoris_engine::keyspace::Placement;
+use quoris_env::SpawnBoxed as _;
 use quoris_shard_api::{
     Blocking as _, Frontend, LeaderState, Leadership, ReplicaState, ServiceState, ShardEvent,
     UnblockReason,
@@ -153,7 +154,7 @@ impl<F: Frontend> Service<F> {
                 self.watches.borrow_mut().invalidate_all();
                 self.frontend().on_event(ShardEvent::LeadershipLost);
                 while redirections.try_join_next().is_some() {}
-                redirections.spawn_local(Rc::clone(&self).redirect_blocked_clients(group.clone()));
+                redirections.spawn_boxed(Rc::clone(&self).redirect_blocked_clients(group.clone()));
             }
             if term.is_some() && leader_term != term {
                 self.engine.metadata().clear_local_scripts();

@@ -37,6 +37,7 @@ use quoris_consensus::{Activity, OutcomeCallback};
 use quoris_engine::acl::CommandCatalog;
 use quoris_engine::scripting::ScriptHooks;
 use quoris_engine::sessions::RequestMarker;
+use quoris_env::SpawnBoxed as _;
 use quoris_shard_api::{Call, CommandInfo, Frontend, ShardService, Writes as _};
 use send_wrapper::SendWrapper;
 use tokio::task::JoinSet;
@@ -153,13 +154,13 @@ impl<F: Frontend> Service<F> {
 
     /// Spawns the background tasks. The shard's group must have started.
     pub fn spawn_tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
-        tasks.spawn_local(Rc::clone(self).execute_script_batches());
-        tasks.spawn_local(Rc::clone(self).time_out_blocked_clients());
-        tasks.spawn_local(Rc::clone(self).retry_postponed_keys());
-        tasks.spawn_local(Rc::clone(self).serve_idle_entries());
-        tasks.spawn_local(Rc::clone(self).time_out_proposals());
-        tasks.spawn_local(Rc::clone(self).watch_leadership());
-        tasks.spawn_local(Rc::clone(self).tick_participant());
+        tasks.spawn_boxed(Rc::clone(self).execute_script_batches());
+        tasks.spawn_boxed(Rc::clone(self).time_out_blocked_clients());
+        tasks.spawn_boxed(Rc::clone(self).retry_postponed_keys());
+        tasks.spawn_boxed(Rc::clone(self).serve_idle_entries());
+        tasks.spawn_boxed(Rc::clone(self).time_out_proposals());
+        tasks.spawn_boxed(Rc::clone(self).watch_leadership());
+        tasks.spawn_boxed(Rc::clone(self).tick_participant());
         let service = SendWrapper::new(Rc::downgrade(self));
         self.group.get().set_activity_check(move || match service.upgrade() {
             // A read-only script is aborted instead.

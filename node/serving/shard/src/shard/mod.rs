@@ -11,7 +11,7 @@ use std::rc::{Rc, Weak};
 use quoris_cluster::Cluster;
 use quoris_consensus::{GroupHandle, GroupStatus};
 use quoris_engine::{Engine, Rng};
-use quoris_env::{Clock, Entropy, SizeLimits, StopHandle};
+use quoris_env::{Clock, Entropy, SizeLimits, SpawnBoxed as _, StopHandle};
 use quoris_types::LogPosition;
 use tokio::task::JoinSet;
 
@@ -257,7 +257,7 @@ impl Shard {
 
     fn spawn(self: &Rc<Self>, tasks: &mut JoinSet<()>, task: impl AsyncFnOnce(&Shard) + 'static) {
         let shard = Rc::clone(self);
-        tasks.spawn_local(async move { task(&shard).await });
+        tasks.spawn_boxed(async move { task(&shard).await });
     }
 
     pub fn stats(&self) -> &ShardStats {

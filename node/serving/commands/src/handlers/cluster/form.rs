@@ -149,7 +149,7 @@ impl Server {
     /// Restarts the node once the reply has been sent, or after [`REPLY_TIMEOUT`].
     pub(super) fn restart_after_reply(self: &Rc<Self>, session: &Rc<Session>) {
         let (server, session) = (Rc::clone(self), Rc::clone(session));
-        tokio::task::spawn_local(async move {
+        quoris_env::spawn_local(async move {
             let reply_sent = async {
                 // The flusher sends the reply at the end of this event loop iteration.
                 tokio::task::yield_now().await;
