@@ -28,6 +28,9 @@ pub const SEARCH: u32 = SHARDING;
 /// escapes in JSON paths, and members that never serve alone.
 pub const SAFE_DEFAULTS: u32 = 4;
 
+/// These two languages in the definition of a search index.
+pub const MALAY_AND_TAGALOG: u32 = SAFE_DEFAULTS;
+
 /// The oldest version at which this release serves clients: the newest of the previous release.
 /// Stored data is readable from [`FIRST`] on, and an older cluster raises its version by itself.
 pub const OLDEST: u32 = SHARDING;

@@ -1,11 +1,18 @@
 //! Text analysis: words, case folding, stop words and stems.
 //!
+//! A word is a run of letters, digits and underscores, or a run of symbols outside ASCII, such as
+//! emoji. Spaces and punctuation of any script separate words. A backslash makes the next character
+//! part of a word. Documents and queries share these rules through [`word_len`].
+//!
 //! Source: <https://redis.io/docs/latest/develop/ai/search-and-query/advanced-concepts/escaping/>.
 
 use std::borrow::Cow;
 
 use frostem::{Algorithm, Stemmer};
 use quoris_resp::excerpt;
+use quoris_types::version;
+use unicase::UniCase;
+use unicode_properties::{GeneralCategory, GeneralCategoryGroup, UnicodeGeneralCategory as _};
 
 use crate::error::{Error, Result, invalid};
 
@@ -19,7 +26,14 @@ pub(crate) const STOP_WORDS: &[&str] = &[
 /// Longer words are their own stems, which bounds the time of a stemmer.
 const STEMMED_BYTES_MAX: usize = 128;
 
-/// A language with a stemmer. Its number is valid only within a process.
+/// Only marks where a word may be broken, so words match without it.
+const SOFT_HYPHEN: char = '\u{ad}';
+
+/// The languages without a stemmer of their own, each with the one that it borrows.
+const OTHER_LANGUAGES: &[(&str, Option<Algorithm>)] =
+    &[("malay", Some(Algorithm::Indonesian)), ("tagalog", None)];
+
+/// A position among the stemmers, followed by [`OTHER_LANGUAGES`]. It is valid only within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Language(pub u8);
 
@@ -30,65 +44,175 @@ impl Language {
 
     pub fn parse(name: &[u8]) -> Result<Self> {
         let name = excerpt(name).to_ascii_lowercase();
-        match Algorithm::all().iter().position(|algorithm| algorithm.name() == name) {
-            Some(position) => Ok(Language(position as u8)),
+        let count = Algorithm::all().len() + OTHER_LANGUAGES.len();
+        match (0..count as u8).map(Language).find(|language| language.name() == name) {
+            Some(language) => Ok(language),
             None if name == "chinese" => Err(Error::unsupported("The language `chinese`")),
             None => Err(invalid!("Invalid language")),
         }
     }
 
+    fn name_and_stemmer(self) -> (&'static str, Option<Algorithm>) {
+        let (algorithms, position) = (Algorithm::all(), usize::from(self.0));
+        match algorithms.get(position) {
+            Some(algorithm) => (algorithm.name(), Some(*algorithm)),
+            None => OTHER_LANGUAGES[position - algorithms.len()],
+        }
+    }
+
     pub fn name(self) -> &'static str {
-        Algorithm::all()[usize::from(self.0)].name()
+        self.name_and_stemmer().0
+    }
+
+    /// The cluster version from which every node knows the language.
+    pub fn min_version(self) -> u32 {
+        let has_own_stemmer = usize::from(self.0) < Algorithm::all().len();
+        if has_own_stemmer { version::SEARCH } else { version::MALAY_AND_TAGALOG }
     }
 
     pub fn stem(self, word: &str) -> Cow<'_, str> {
-        if word.len() > STEMMED_BYTES_MAX {
-            return Cow::Borrowed(word);
+        match self.name_and_stemmer().1 {
+            Some(algorithm) if word.len() <= STEMMED_BYTES_MAX => {
+                Stemmer::new(algorithm).stem(word)
+            }
+            _ => Cow::Borrowed(word),
         }
-        Stemmer::new(Algorithm::all()[usize::from(self.0)]).stem(word)
     }
 }
 
-/// Whether a byte belongs to a word without being escaped.
-pub(crate) fn is_word_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+/// The role of a character in the division of a text into words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Class {
+    Separator,
+    Letter,
+    Symbol,
+    /// Continues a word, but does not start one: an accent, or a joiner.
+    Mark,
+    /// A backslash with the character after it.
+    Escaped,
 }
 
-/// Converts to lower case, character by character, so that a prefix folds to a prefix.
-pub(crate) fn fold(text: &[u8]) -> Vec<u8> {
+fn class_of(character: char) -> Class {
+    match character {
+        'a'..='z' | 'A'..='Z' | '0'..='9' | '_' => Class::Letter,
+        // The variation selectors only choose how a symbol is drawn.
+        ..='\x7f' | '\u{fe0e}' | '\u{fe0f}' => Class::Separator,
+        SOFT_HYPHEN | '\u{200c}' | '\u{200d}' => Class::Mark,
+        _ => match (character.general_category_group(), character.general_category()) {
+            (GeneralCategoryGroup::Mark, _) => Class::Mark,
+            (GeneralCategoryGroup::Punctuation | GeneralCategoryGroup::Separator, _)
+            | (
+                _,
+                GeneralCategory::Control
+                | GeneralCategory::Format
+                | GeneralCategory::ModifierSymbol,
+            ) => Class::Separator,
+            (GeneralCategoryGroup::Symbol, _) => Class::Symbol,
+            _ => Class::Letter,
+        },
+    }
+}
+
+/// Returns the character at the start of `text`, unless that is not UTF-8.
+pub(crate) fn first_character(text: &[u8]) -> Option<char> {
+    match text {
+        [byte @ ..0x80, ..] => Some(char::from(*byte)),
+        _ => text[..text.len().min(4)].utf8_chunks().next()?.valid().chars().next(),
+    }
+}
+
+/// The length of the first character of `text`, or of a byte that is not UTF-8.
+pub(crate) fn character_len(text: &[u8]) -> usize {
+    first_character(text).map_or(1, char::len_utf8)
+}
+
+/// Returns the length of the word at the start of `text`, with its backslashes; 0 if there is none.
+/// Bytes that are not UTF-8 count as letters.
+pub(crate) fn word_len(text: &[u8]) -> usize {
+    let (mut len, mut word_class) = (0, None);
+    loop {
+        let (class, bytes) = match &text[len..] {
+            [] => return len,
+            [b'\\', escaped @ ..] if !escaped.is_empty() => {
+                (Class::Escaped, 1 + character_len(escaped))
+            }
+            rest => first_character(rest)
+                .map_or((Class::Letter, 1), |first| (class_of(first), first.len_utf8())),
+        };
+        let belongs = match class {
+            Class::Separator => false,
+            Class::Letter | Class::Symbol => *word_class.get_or_insert(class) == class,
+            Class::Mark => len > 0,
+            Class::Escaped => true,
+        };
+        if !belongs {
+            return len;
+        }
+        len += bytes;
+    }
+}
+
+/// Removes the backslashes that escape a byte.
+pub(crate) fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
+    if !text.contains(&b'\\') {
+        return Cow::Borrowed(text);
+    }
+    let mut bytes = text.iter().copied();
+    let next =
+        || bytes.next().map(|byte| if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte });
+    std::iter::from_fn(next).collect()
+}
+
+/// Applies `fold` to the parts of `text` that are UTF-8.
+fn fold_with(text: &[u8], fold: impl Fn(&str) -> String) -> Vec<u8> {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
     }
     let mut folded = Vec::with_capacity(text.len());
     for chunk in text.utf8_chunks() {
-        let lower: String = chunk.valid().chars().flat_map(char::to_lowercase).collect();
-        folded.extend_from_slice(lower.as_bytes());
+        folded.extend_from_slice(fold(chunk.valid()).as_bytes());
         folded.extend_from_slice(chunk.invalid());
     }
     folded
 }
 
-/// Folds a word, and replaces invalid UTF-8.
-pub(crate) fn fold_word(word: &[u8]) -> String {
-    String::from_utf8(fold(word))
-        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
+/// Applies Unicode's full case folding, by which `Straße` equals `STRASSE`. It maps each character
+/// by itself, so a prefix folds to a prefix.
+pub(crate) fn fold(text: &[u8]) -> Vec<u8> {
+    fold_with(text, |text| UniCase::unicode(text).to_folded_case())
 }
 
-/// Iterates over the folded words of a text. A backslash makes the next byte part of a word.
-pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = String> {
-    let mut bytes = text.iter().copied();
-    let mut word = Vec::new();
-    std::iter::from_fn(move || {
-        word.clear();
-        while let Some(byte) = bytes.next() {
-            if byte == b'\\' {
-                word.extend(bytes.next());
-            } else if is_word_byte(byte) {
-                word.push(byte);
-            } else if !word.is_empty() {
-                break;
+/// Like [`fold`], but does not expand a letter to several. Tags are identifiers, among which `weiß`
+/// and `weiss` differ.
+pub(crate) fn fold_tag(tag: &[u8]) -> Vec<u8> {
+    let fold_letter = |letter: char| {
+        let folded = UniCase::unicode(letter.encode_utf8(&mut [0; 4])).to_folded_case();
+        if folded.chars().count() == 1 { folded } else { letter.to_lowercase().collect() }
+    };
+    fold_with(tag, |tag| tag.chars().map(fold_letter).collect())
+}
+
+/// Folds a word, and replaces invalid UTF-8.
+pub(crate) fn fold_word(word: &[u8]) -> String {
+    let mut folded = String::from_utf8(fold(word))
+        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
+    if !word.is_ascii() {
+        folded.retain(|character| character != SOFT_HYPHEN);
+    }
+    folded
+}
+
+/// Iterates over the folded words of a text.
+pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = String> {
+    let next = move || {
+        while !text.is_empty() {
+            match word_len(text) {
+                0 => text = &text[character_len(text)..],
+                len => return text.split_off(..len),
             }
         }
-        (!word.is_empty()).then(|| fold_word(&word))
-    })
+        None
+    };
+    let words = std::iter::from_fn(next).map(|word| fold_word(&unescape(word)));
+    words.filter(|word| !word.is_empty())
 }

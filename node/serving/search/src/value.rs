@@ -58,30 +58,16 @@ impl Source {
         })
     }
 
-    /// Returns the value of a hash field, or the first match of a path. JSON's `null` is absent, its
-    /// booleans are `1` and `0`, and its arrays and objects are JSON text.
+    /// Returns the value of a hash field, or the [text](text_of) of the first match of a path.
     pub fn first(
         &self,
         document: DocumentRef<'_>,
         meter: &DocumentMeter,
     ) -> Result<Option<Vec<u8>>> {
-        let value = match self.find(document, meter)? {
-            Found::Field(value) => return Ok(Some(value.into_owned())),
-            Found::Matches(matches) => matches.first().copied(),
-        };
-        Ok(value.and_then(|value| match value.shape() {
-            JsonShape::Null => None,
-            JsonShape::Boolean(value) => Some(vec![b'0' + u8::from(value)]),
-            JsonShape::String(text) => Some(text.into_owned().into_bytes()),
-            shape => {
-                let mut text = Vec::with_capacity(value.text_len());
-                value.write(&mut text);
-                if matches!(shape, JsonShape::Number(_)) && text.ends_with(b".0") {
-                    text.truncate(text.len() - 2);
-                }
-                Some(text)
-            }
-        }))
+        Ok(match self.find(document, meter)? {
+            Found::Field(value) => Some(value.into_owned()),
+            Found::Matches(matches) => matches.first().copied().and_then(text_of),
+        })
     }
 
     /// Returns the attribute as a reply shows it, and reserves its memory. From dialect 3 on, a path
@@ -107,6 +93,23 @@ impl Source {
             text.push(b']');
             text
         }))
+    }
+}
+
+/// JSON's `null` has no text, its booleans are `1` and `0`, and its arrays and objects are JSON text.
+pub(crate) fn text_of(value: JsonValue<'_>) -> Option<Vec<u8>> {
+    match value.shape() {
+        JsonShape::Null => None,
+        JsonShape::Boolean(value) => Some(vec![b'0' + u8::from(value)]),
+        JsonShape::String(text) => Some(text.into_owned().into_bytes()),
+        shape => {
+            let mut text = Vec::with_capacity(value.text_len());
+            value.write(&mut text);
+            if matches!(shape, JsonShape::Number(_)) && text.ends_with(b".0") {
+                text.truncate(text.len() - 2);
+            }
+            Some(text)
+        }
     }
 }
 

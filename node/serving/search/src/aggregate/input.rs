@@ -1,6 +1,6 @@
 //! The properties that come from a document or from its match with the query.
 
-use quoris_engine::types::json::JsonShape;
+use quoris_engine::types::json::{JsonShape, JsonValue};
 use quoris_engine::{DocumentContent, DocumentRef};
 use quoris_resp::parse_double;
 
@@ -8,7 +8,7 @@ use super::value::Value;
 use crate::definition::{Definition, Field, FieldKind, Flag, KeyType};
 use crate::error::Result;
 use crate::text::fold;
-use crate::value::Source;
+use crate::value::{Source, text_of};
 use crate::work::Work;
 
 /// A document that matches the query.
@@ -31,12 +31,22 @@ pub(super) enum Input {
     Distance(usize),
     Terms,
     Attribute(Source, Conversion),
+    /// The matches of a JSON path and the elements of those that are arrays; a list if there are
+    /// several.
+    Values(Source, Conversion),
     /// A name that no document can have.
     Absent,
     /// A list in which names and values alternate.
     AllFields {
         dialect: u8,
     },
+}
+
+/// The values of a JSON path that a step reads.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Extent {
+    First,
+    All,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -87,6 +97,19 @@ impl Input {
         )
     }
 
+    /// Returns the input that reads `extent` of the same JSON path, unless this one does.
+    pub(super) fn with_extent(&self, extent: Extent) -> Option<Self> {
+        match (self, extent) {
+            (Self::Attribute(source, conversion), Extent::All) if source.path.is_some() => {
+                Some(Self::Values(source.clone(), *conversion))
+            }
+            (Self::Values(source, conversion), Extent::First) => {
+                Some(Self::Attribute(source.clone(), *conversion))
+            }
+            _ => None,
+        }
+    }
+
     /// The caller reserves the memory of the result.
     pub(super) fn read(&self, found: &Match<'_>, work: &mut Work<'_>) -> Result<Value> {
         work.temporarily(|work| match self {
@@ -95,6 +118,7 @@ impl Input {
             Self::Distance(at) => Ok(found.distances[*at].map_or(Value::Missing, Value::Number)),
             Self::Terms => Ok(Value::List(found.terms.iter().map(Value::text).collect())),
             Self::Attribute(source, conversion) => conversion.read(source, found.document, work),
+            Self::Values(source, conversion) => conversion.read_all(source, found.document, work),
             Self::Absent => Ok(Value::Missing),
             Self::AllFields { dialect } => all_fields(found.document, *dialect, work),
         })
@@ -124,6 +148,35 @@ impl Conversion {
             _ => None,
         };
         Ok(number.map_or_else(|| Value::text(text), Value::Number))
+    }
+
+    fn read_all(
+        self,
+        source: &Source,
+        document: DocumentRef<'_>,
+        work: &mut Work<'_>,
+    ) -> Result<Value> {
+        let found = work.read(document, |meter| source.find(document, meter))?;
+        let mut values = Vec::new();
+        let mut add = |value: JsonValue<'_>| {
+            work.reserve(size_of::<Value>() + value.text_len())?;
+            let Some(text) = text_of(value) else { return Ok(()) };
+            let is_text = matches!((self, value.shape()), (Self::Json, JsonShape::String(_)));
+            let number = if is_text { None } else { parse_double(&text) };
+            values.push(number.map_or_else(|| Value::text(text), Value::Number));
+            Ok(())
+        };
+        found.matches().iter().try_for_each(|value| -> Result {
+            match value.shape() {
+                JsonShape::Array => value.elements().try_for_each(&mut add),
+                _ => add(*value),
+            }
+        })?;
+        Ok(if values.len() > 1 {
+            Value::List(values.into())
+        } else {
+            values.pop().unwrap_or_default()
+        })
     }
 }
 

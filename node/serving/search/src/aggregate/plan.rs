@@ -8,7 +8,7 @@ use super::clauses::{Clause, Clauses, Load, Reduce, without_at};
 use super::cursors::CursorOptions;
 use super::expression::{Expression, Scope};
 use super::group::Reducer;
-use super::input::{Conversion, Input};
+use super::input::{Conversion, Extent, Input};
 use super::pipeline::{Computation, Step};
 use super::value::{SortKey, Value};
 use crate::arguments::Arguments;
@@ -146,9 +146,7 @@ impl Planner<'_> {
         if self.columns.contains_key(name) {
             return Ok(());
         }
-        if self.inputs.len() >= INPUTS_MAX {
-            return Err(invalid!("An aggregation loads too many properties"));
-        }
+        self.check_inputs()?;
         let input = Input::resolve(self.definition, identifier)?;
         let Input::Attribute(source, conversion @ (Conversion::Number | Conversion::Json)) = input
         else {
@@ -165,7 +163,7 @@ impl Planner<'_> {
 
     /// Returns the column of a property. Before any `GROUPBY`, it loads the key or a field of the
     /// schema on its first use, and after `LOAD *` any field of a hash.
-    fn column(&mut self, name: &[u8]) -> Result<Option<usize>> {
+    fn column(&mut self, name: &[u8], extent: Extent) -> Result<Option<usize>> {
         if self.group_width.is_none() && !self.columns.contains_key(name) {
             let definition = self.definition;
             if name == b"__key" || self.loads_all && definition.key_type == KeyType::Hash {
@@ -174,23 +172,46 @@ impl Planner<'_> {
                 self.declare(name, Input::unloaded(&definition.fields[field]));
             }
         }
-        let column = self.columns.get(name).copied();
-        if let (Some(column), None) = (column, self.group_width) {
-            self.inputs[column].1 = true;
+        match (self.columns.get(name).copied(), self.group_width) {
+            (Some(column), None) => self.use_input(column, extent).map(Some),
+            (column, _) => Ok(column),
         }
+    }
+
+    /// Marks an input as used, and returns the column that has `extent` of it. Before dialect 3, a
+    /// JSON path has only its first value.
+    fn use_input(&mut self, column: usize, extent: Extent) -> Result<usize> {
+        let extent = if self.dialect < 3 { Extent::First } else { extent };
+        let (input, is_used) = &mut self.inputs[column];
+        match input.as_ref().and_then(|input| input.with_extent(extent)) {
+            Some(other) if *is_used => {
+                self.check_inputs()?;
+                return Ok(self.input(other, true));
+            }
+            Some(other) => *input = Some(other),
+            None => {}
+        }
+        *is_used = true;
         Ok(column)
     }
 
+    fn check_inputs(&self) -> Result {
+        if self.inputs.len() >= INPUTS_MAX {
+            return Err(invalid!("An aggregation loads too many properties"));
+        }
+        Ok(())
+    }
+
     /// Resolves a name in `GROUPBY`, `REDUCE` or `SORTBY`.
-    fn key(&mut self, name: &[u8]) -> Result<usize> {
+    fn key(&mut self, name: &[u8], extent: Extent) -> Result<usize> {
         let name = without_at(name);
         let unknown = || invalid!("Property `{}` not loaded nor in schema", excerpt(name));
-        self.column(name)?.ok_or_else(unknown)
+        self.column(name, extent)?.ok_or_else(unknown)
     }
 
     fn sort_key(&mut self, name: &[u8], arguments: &mut Arguments<'_>) -> Result<SortKey> {
         let descending = !arguments.accept("ASC") && arguments.accept("DESC");
-        Ok(SortKey { column: self.key(name)?, descending })
+        Ok(SortKey { column: self.key(name, Extent::First)?, descending })
     }
 
     fn step(&mut self, clause: &Clause<'_>, later: &[Clause<'_>]) -> Result<Step> {
@@ -231,7 +252,7 @@ impl Planner<'_> {
                 "Bad arguments for GROUPBY: Unknown property `{name}`. Did you mean `@{name}`?"
             ));
         }
-        let keys = names.iter().map(|name| self.key(name)).collect::<Result<_>>()?;
+        let keys = names.iter().map(|name| self.key(name, Extent::All)).collect::<Result<_>>()?;
         let reducers = clauses.iter().map(|reduce| self.reducer(reduce)).collect::<Result<_>>()?;
         self.end_stage();
         self.columns.clear();
@@ -257,7 +278,8 @@ impl Planner<'_> {
 
     fn reducer(&mut self, Reduce { function, arguments, .. }: &Reduce<'_>) -> Result<Reducer> {
         let mut arguments = Arguments::new(arguments);
-        let mut column = || self.key(arguments.value(function)?);
+        let extent = if function == "FIRST_VALUE" { Extent::First } else { Extent::All };
+        let mut column = || self.key(arguments.value(function)?, extent);
         let reducer = match function.as_str() {
             "COUNT" => Reducer::Count,
             "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => Reducer::CountDistinct(column()?),
@@ -348,7 +370,7 @@ impl Scope for Planner<'_> {
             && !self.columns.contains_key(name)
             && (self.definition.field(name))
                 .is_some_and(|field| !self.definition.fields[field].has(Flag::Sortable));
-        let column = if is_hidden { None } else { self.column(name)? };
+        let column = if is_hidden { None } else { self.column(name, Extent::First)? };
         column.ok_or_else(|| invalid!("Property `{}` not loaded nor in pipeline", excerpt(name)))
     }
 

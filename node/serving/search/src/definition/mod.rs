@@ -118,6 +118,9 @@ impl Definition {
                     self.stop_words = Some(words);
                 }
                 "FILTER" => filter = Some(arguments.value(&option)?),
+                // Every index is built in the background, and has a list of all its documents.
+                "ASYNC" => {}
+                "INDEXALL" => arguments.choice(&option, &[("ENABLE", ()), ("DISABLE", ())])?,
                 "TEMPORARY" | "SKIPINITIALSCAN" => {
                     return Err(Error::unsupported(&option));
                 }
@@ -268,6 +271,11 @@ impl Definition {
             ));
         }
         Ok(())
+    }
+
+    /// The cluster version from which every node can parse [`Definition::to_arguments`].
+    pub fn min_version(&self) -> u32 {
+        self.language.min_version()
     }
 
     pub fn covers(&self, key: &[u8]) -> bool {

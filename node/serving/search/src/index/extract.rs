@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::dictionary::word_key;
 use crate::definition::{Definition, Field, FieldKind, Flag};
 use crate::error::{Error, Result, invalid};
-use crate::text::{Language, fold, words};
+use crate::text::{Language, fold_tag, words};
 use crate::value::{DocumentMeter, Found, Source};
 use crate::vector::VectorSchema;
 
@@ -173,11 +173,13 @@ impl Extractor<'_> {
         match (&self.field.kind, values) {
             (_, Values::Terms(_)) if self.field.has(Flag::NoIndex) => {}
             (FieldKind::Tag { separator }, Values::Terms(terms)) => {
-                let tags = text.split(|byte| Some(*byte) == *separator).map(<[u8]>::trim_ascii);
+                // Only the white space around a separator is not part of a tag.
+                let tags = text.split(|byte| Some(*byte) == *separator);
+                let tags = tags.map(|tag| if separator.is_some() { tag.trim_ascii() } else { tag });
                 let keeps_case = self.field.has(Flag::CaseSensitive);
                 let tags = tags.filter(|tag| keeps_empty || !tag.is_empty());
                 terms.extend(
-                    tags.map(|tag| Some(if keeps_case { tag.to_vec() } else { fold(tag) })),
+                    tags.map(|tag| Some(if keeps_case { tag.to_vec() } else { fold_tag(tag) })),
                 );
             }
             (_, Values::Terms(terms)) => {

@@ -38,6 +38,8 @@ pub(crate) struct Query {
     pub root: Node,
     /// The text terms, to which [`Node::Term`] refers.
     pub terms: Vec<Term>,
+    /// The clauses on tag fields, to which [`Node::Tags`] refers.
+    pub tags: Vec<TagClause>,
     /// The vectors, to which [`Node::VectorRange`] and [`Nearest`] refer.
     pub vectors: Vec<VectorClause>,
     /// The `KNN` clause, which applies to the matches of `root`.
@@ -53,10 +55,7 @@ pub(crate) enum Node {
     All,
     Nothing,
     Term(usize),
-    Tags {
-        field: usize,
-        patterns: Vec<Pattern>,
-    },
+    Tags(usize),
     /// Both bounds are inclusive.
     Numeric {
         field: usize,
@@ -117,6 +116,13 @@ pub(crate) enum Matcher {
     Fuzzy(String, usize),
 }
 
+/// Matches the documents with a tag that matches any of the patterns.
+#[derive(Debug)]
+pub(crate) struct TagClause {
+    pub field: usize,
+    pub patterns: Vec<Pattern>,
+}
+
 #[derive(Debug)]
 pub(crate) struct VectorClause {
     pub field: usize,
@@ -135,6 +141,12 @@ pub(crate) struct Nearest {
 }
 
 impl Query {
+    /// Returns the tag clauses that add to scores. Those before `KNN` only filter, so that the nearest
+    /// neighbor comes first.
+    pub fn scored_tags(&self) -> Vec<usize> {
+        if self.nearest.is_some() { Vec::new() } else { self.root.tags() }
+    }
+
     /// Restricts the query to the matches of `filter`, which has no text terms.
     pub fn add_filter(&mut self, filter: Node) {
         let children = vec![std::mem::replace(&mut self.root, Node::Nothing), filter];
@@ -185,13 +197,22 @@ impl Node {
 
     /// Returns the text terms that can occur in a match, in ascending order.
     pub fn terms(&self) -> Vec<usize> {
+        self.leaves(|node| if let Node::Term(term) = node { Some(*term) } else { None })
+    }
+
+    /// Returns the tag clauses that a match can satisfy.
+    pub fn tags(&self) -> Vec<usize> {
+        self.leaves(|node| if let Node::Tags(clause) = node { Some(*clause) } else { None })
+    }
+
+    /// Collects from the clauses that are not negated.
+    fn leaves(&self, select: fn(&Node) -> Option<usize>) -> Vec<usize> {
         match self {
-            Node::Term(term) => vec![*term],
             Node::And(Group { children, .. }) | Node::Or(children) => {
-                children.iter().flat_map(Node::terms).collect()
+                children.iter().flat_map(|child| child.leaves(select)).collect()
             }
-            Node::Optional(child) | Node::Weighted(_, child) => child.terms(),
-            _ => Vec::new(),
+            Node::Optional(child) | Node::Weighted(_, child) => child.leaves(select),
+            _ => Vec::from_iter(select(self)),
         }
     }
 }

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use quoris_resp::{excerpt, parse_double, parse_i64};
 
-use super::scanner::Scanner;
+use super::scanner::{Scanner, is_name_byte};
 use super::{Group, Matcher, Node, Pattern, Proximity, Query, Syntax, Term};
 use crate::definition::{Definition, FieldKind, Flag};
 use crate::error::{Error, Result, invalid};
-use crate::text::{fold, fold_word, is_word_byte, words};
+use crate::text::{fold, fold_word, words};
 
 const BYTES_MAX: usize = 4 << 20;
 /// The total length of the substituted parameters, each of which can be used many times.
@@ -30,6 +30,13 @@ const BYTES_PER_TEXT_BYTE: usize = 2;
 
 /// `None` for a clause of stop words.
 type Clause = Option<Node>;
+
+/// The place of a word among those of a spelling.
+#[derive(Clone, Copy)]
+struct Place {
+    is_first: bool,
+    is_last: bool,
+}
 
 pub(super) struct Parser<'a> {
     pub definition: &'a Definition,
@@ -61,6 +68,7 @@ pub(crate) fn parse(definition: &Definition, text: &[u8], syntax: &Syntax<'_>) -
         query: Query {
             root: Node::Nothing,
             terms: Vec::new(),
+            tags: Vec::new(),
             vectors: Vec::new(),
             nearest: None,
             groups: 0,
@@ -114,7 +122,7 @@ impl<'a> Parser<'a> {
         while self.scanner.skip_separators() == Some(b'|') && self.scanner.eat("|") {
             children.extend(operand(self)?);
         }
-        Ok(if children.len() > 1 { Some(Node::Or(children)) } else { children.pop() })
+        Ok(any_of(children))
     }
 
     fn intersection(&mut self, operand: fn(&mut Self) -> Result<Clause>) -> Result<Clause> {
@@ -210,7 +218,7 @@ impl<'a> Parser<'a> {
     /// In dialect 1, an unknown field is `None`, and matches nothing.
     fn field_name(&mut self) -> Result<Option<usize>> {
         let start = self.scanner;
-        match self.definition.field(&self.scanner.word()?) {
+        match self.definition.field(&self.scanner.name()?) {
             None if self.syntax.dialect > 1 => Err(start.error("Unknown field")),
             field => Ok(field),
         }
@@ -260,39 +268,82 @@ impl<'a> Parser<'a> {
             return Ok(Some(self.term(Matcher::Pattern(checked(pattern)?))));
         }
         if self.scanner.peek() == Some(b'%') {
-            return self.fuzzy().map(Some);
+            return self.fuzzy();
         }
         let start = self.scanner;
-        let has_head = self.scanner.eat("*");
-        if has_head
-            && !self.scanner.peek().is_some_and(|it| is_word_byte(it) || b"\\$".contains(&it))
-        {
+        let mut has_head = self.scanner.eat("*");
+        if has_head && !self.scanner.is_at_word() && self.scanner.peek() != Some(b'$') {
             let is_alone =
                 self.depth == 1 && self.clauses == 1 && self.scanner.skip_separators().is_none();
             let is_valid = is_alone || (self.syntax.dialect > 1 && !self.is_in_modifier);
             return if is_valid { Ok(Some(Node::All)) } else { Err(start.syntax_error()) };
         }
-        let word = self.word_or_parameter()?;
-        let has_tail = self.scanner.eat("*");
-        if has_head || has_tail {
-            let pattern = Pattern::affix(has_head, fold(&word), has_tail);
-            return Ok(Some(self.term(Matcher::Pattern(checked(pattern)?))));
-        }
-        let mut run = Vec::from_iter(self.plain_word(fold_word(&word), self.syntax.is_verbatim)?);
-        while self.syntax.dialect == 1 && self.scanner.skip_separators().is_some() {
-            let mut ahead = self.scanner;
-            match ahead.word() {
-                Ok(word)
-                    if ahead.peek() != Some(b'*') && self.scanner.clone().wildcard().is_none() =>
-                {
-                    self.scanner = ahead;
-                    self.count_clause()?;
-                    run.extend(self.plain_word(fold_word(&word), self.syntax.is_verbatim)?);
+        let mut run = Vec::new();
+        loop {
+            let spellings = self.spellings()?;
+            let has_tail = self.scanner.eat("*");
+            run.extend(self.any_spelling(spellings, |parser, word, place| {
+                let (has_head, has_tail) = (has_head && place.is_first, has_tail && place.is_last);
+                if !has_head && !has_tail {
+                    return parser.plain_word(word, parser.syntax.is_verbatim);
                 }
-                _ => break,
+                let pattern = Pattern::affix(has_head, word.into_bytes(), has_tail);
+                Ok(Some(parser.term(Matcher::Pattern(checked(pattern)?))))
+            })?);
+            if has_tail || !(self.scanner.continues_compound() || !has_head && self.continues_run())
+            {
+                return Ok(self.group(run, self.syntax.proximity));
             }
+            has_head = false;
+            self.count_clause()?;
         }
-        Ok(self.group(run, self.syntax.proximity))
+    }
+
+    /// In dialect 1, advances to the next word if it is a plain one.
+    fn continues_run(&mut self) -> bool {
+        if self.syntax.dialect > 1 || self.scanner.skip_separators().is_none() {
+            return false;
+        }
+        let mut ahead = self.scanner;
+        ahead.word().is_ok()
+            && ahead.peek() != Some(b'*')
+            && self.scanner.clone().wildcard().is_none()
+    }
+
+    /// Parses a word or a parameter, and returns the sequences of words that it can stand for. A
+    /// parameter is one word as it is given, or the words that a document with that text has.
+    fn spellings(&mut self) -> Result<Vec<Vec<String>>> {
+        if self.scanner.peek() != Some(b'$') {
+            return Ok(vec![vec![self.scanner.word()?]]);
+        }
+        let value = self.parameter()?;
+        let mut parts = Vec::new();
+        for word in words(value) {
+            if !parts.is_empty() {
+                self.count_clause()?;
+            }
+            parts.push(word);
+        }
+        let whole = vec![fold_word(value)];
+        Ok(if parts.is_empty() || parts == whole { vec![whole] } else { vec![whole, parts] })
+    }
+
+    /// Returns a clause that requires all words of any spelling. `clause_of` makes that of one word.
+    fn any_spelling(
+        &mut self,
+        spellings: Vec<Vec<String>>,
+        clause_of: impl Fn(&mut Self, String, Place) -> Result<Clause>,
+    ) -> Result<Clause> {
+        let mut alternatives = Vec::new();
+        for words in spellings {
+            let (count, mut children) = (words.len(), Vec::new());
+            for (position, word) in words.into_iter().enumerate() {
+                let place = Place { is_first: position == 0, is_last: position + 1 == count };
+                children.extend(clause_of(self, word, place)?);
+            }
+            alternatives.extend(self.group(children, self.syntax.proximity));
+        }
+        Ok(any_of(alternatives))
     }
 
     fn phrase(&mut self, text: &[u8]) -> Result<Clause> {
@@ -307,14 +358,22 @@ impl<'a> Parser<'a> {
         Ok(self.group(children, Proximity { slop: Some(0), is_in_order: true }))
     }
 
-    fn fuzzy(&mut self) -> Result<Node> {
+    fn fuzzy(&mut self) -> Result<Clause> {
         let distance = (0..FUZZY_DISTANCE_MAX).take_while(|_| self.scanner.eat("%")).count();
-        let word = fold_word(&self.word_or_parameter()?);
-        (0..distance).try_for_each(|_| self.scanner.expect("%"))?;
-        if word.len() > EXPANDED_BYTES_MAX {
-            return Err(invalid!("A fuzzy term must not exceed {EXPANDED_BYTES_MAX} bytes"));
+        let mut spellings = self.spellings()?;
+        while let [words] = &mut spellings[..]
+            && self.scanner.continues_compound()
+        {
+            self.count_clause()?;
+            words.push(self.scanner.word()?);
         }
-        Ok(self.term(Matcher::Fuzzy(word, distance)))
+        (0..distance).try_for_each(|_| self.scanner.expect("%"))?;
+        self.any_spelling(spellings, |parser, word, _| {
+            if word.len() > EXPANDED_BYTES_MAX {
+                return Err(invalid!("A fuzzy term must not exceed {EXPANDED_BYTES_MAX} bytes"));
+            }
+            Ok(Some(parser.term(Matcher::Fuzzy(word, distance))))
+        })
     }
 
     fn plain_word(&mut self, word: String, is_verbatim: bool) -> Result<Clause> {
@@ -334,20 +393,12 @@ impl<'a> Parser<'a> {
         Node::Term(self.query.terms.len() - 1)
     }
 
-    pub(super) fn word_or_parameter(&mut self) -> Result<Vec<u8>> {
-        if self.scanner.peek() == Some(b'$') {
-            self.parameter().map(Vec::from)
-        } else {
-            self.scanner.word()
-        }
-    }
-
     /// Parses `$name`, and returns its value.
     pub(super) fn parameter(&mut self) -> Result<&'a [u8]> {
         if self.syntax.dialect == 1 || !self.scanner.accept("$") {
             return Err(self.scanner.syntax_error());
         }
-        let name = self.scanner.word()?;
+        let name = self.scanner.name()?;
         self.value_of(&name)
     }
 
@@ -377,7 +428,7 @@ impl<'a> Parser<'a> {
             return Ok(None);
         }
         self.scanner.expect("$")?;
-        let name = excerpt(&self.scanner.word()?).to_ascii_lowercase();
+        let name = excerpt(&self.scanner.name()?).to_ascii_lowercase();
         self.scanner.expect(":")?;
         let value = self.value()?;
         if !self.scanner.accept(";") && self.scanner.peek() != Some(b'}') {
@@ -392,7 +443,7 @@ impl<'a> Parser<'a> {
         if let Some(text) = self.scanner.quoted() {
             return Ok(text);
         }
-        match self.scanner.raw(|byte| is_word_byte(byte) || b"$+-.".contains(&byte)) {
+        match self.scanner.raw(|byte| is_name_byte(byte) || b"$+-.".contains(&byte)) {
             [] => Err(self.scanner.syntax_error()),
             text => self.substitute(text),
         }
@@ -441,6 +492,10 @@ impl<'a> Parser<'a> {
 }
 
 const BOOLEANS: &[(&str, bool)] = &[("true", true), ("1", true), ("false", false), ("0", false)];
+
+fn any_of(mut children: Vec<Node>) -> Clause {
+    if children.len() > 1 { Some(Node::Or(children)) } else { children.pop() }
+}
 
 pub(super) fn checked(pattern: Pattern) -> Result<Pattern> {
     if pattern.complexity() > EXPANDED_BYTES_MAX {

@@ -3,12 +3,12 @@
 use quoris_resp::{excerpt, parse_double};
 
 use super::parse::{Parser, checked, empty_not_indexed};
-use super::scanner::{Scanner, unescape};
-use super::{Nearest, Node, Pattern, VectorClause};
+use super::scanner::{Scanner, is_name_byte};
+use super::{Nearest, Node, Pattern, TagClause, VectorClause};
 use crate::arguments::parse_integer;
 use crate::definition::{FieldKind, Flag};
 use crate::error::{Result, invalid};
-use crate::text::{fold, is_word_byte};
+use crate::text::{fold_tag, unescape};
 use crate::value::check_name;
 
 const TAGS_MAX: usize = 100_000;
@@ -100,33 +100,40 @@ impl Parser<'_> {
         let (keeps_case, keeps_empty) = (has(Flag::CaseSensitive), has(Flag::IndexEmpty));
         let mut patterns = Vec::new();
         loop {
-            let pattern = self.tag(|tag| if keeps_case { tag.to_vec() } else { fold(tag) })?;
-            if pattern.is_literal() && pattern.prefix().is_empty() && !keeps_empty {
-                return Err(empty_not_indexed());
+            for pattern in self.tag(|tag| if keeps_case { tag.to_vec() } else { fold_tag(tag) })? {
+                if pattern.is_literal() && pattern.prefix().is_empty() && !keeps_empty {
+                    return Err(empty_not_indexed());
+                }
+                patterns.push(checked(pattern)?);
             }
             self.tags += 1;
             if self.tags > TAGS_MAX {
                 return Err(invalid!("A query must not have more than {TAGS_MAX} tags"));
             }
-            patterns.push(checked(pattern)?);
             if !self.scanner.accept("|") {
-                self.scanner.expect("}")?;
-                return Ok(field.map_or(Node::Nothing, |field| Node::Tags { field, patterns }));
+                break;
             }
         }
+        self.scanner.expect("}")?;
+        let Some(field) = field else { return Ok(Node::Nothing) };
+        self.query.tags.push(TagClause { field, patterns });
+        Ok(Node::Tags(self.query.tags.len() - 1))
     }
 
-    /// Parses one alternative. Punctuation that has no meaning here needs no backslash.
-    fn tag(&mut self, normalize: impl Fn(&[u8]) -> Vec<u8>) -> Result<Pattern> {
+    /// Parses one alternative, and returns a pattern for each of its spellings. Punctuation that has
+    /// no meaning here needs no backslash.
+    fn tag(&mut self, normalize: impl Fn(&[u8]) -> Vec<u8>) -> Result<Vec<Pattern>> {
         self.scanner.skip_space();
         if let Some(pattern) = self.scanner.wildcard() {
-            return Ok(Pattern::wildcard(&normalize(self.substitute(pattern)?)));
+            return Ok(vec![Pattern::wildcard(&normalize(self.substitute(pattern)?))]);
         }
         let has_head = self.scanner.eat("*");
-        let tag = if let Some(text) = self.scanner.quoted() {
-            unescape(text)
+        let mut spellings = if let Some(text) = self.scanner.quoted() {
+            vec![unescape(text)]
         } else if self.scanner.peek() == Some(b'$') {
-            self.parameter()?.to_vec()
+            // Redis requires escapes in a parameter, but other clients rely on its being literal.
+            let value = self.parameter()?;
+            vec![value.into(), unescape_punctuation(value).into()]
         } else {
             let text = self.scanner.raw(|byte| !b"{}|*".contains(&byte));
             let trimmed = text.trim_ascii_end();
@@ -134,9 +141,11 @@ impl Parser<'_> {
             if trimmed.is_empty() {
                 return Err(self.scanner.syntax_error());
             }
-            unescape(&text[..text.len().min(trimmed.len() + backslashes % 2)])
+            vec![unescape(&text[..text.len().min(trimmed.len() + backslashes % 2)])]
         };
-        Ok(Pattern::affix(has_head, normalize(&tag), self.scanner.eat("*")))
+        spellings.dedup();
+        let has_tail = self.scanner.eat("*");
+        Ok(spellings.iter().map(|tag| Pattern::affix(has_head, normalize(tag), has_tail)).collect())
     }
 
     /// Parses `[KNN count @field $vector …]` and its attributes.
@@ -154,7 +163,7 @@ impl Parser<'_> {
         let vector = self.vector(start, field)?;
         self.query.nearest = Some(Nearest { vector, count });
         while !self.scanner.accept("]") {
-            let name = excerpt(self.scanner.raw(is_word_byte)).to_ascii_lowercase();
+            let name = excerpt(self.scanner.raw(is_name_byte)).to_ascii_lowercase();
             let value = self.value()?;
             self.set_vector_attribute(
                 vector,
@@ -213,7 +222,7 @@ impl Parser<'_> {
         let is_valid = match name {
             "yield_distance_as" => {
                 check_name(value)?;
-                let alias = unescape(value);
+                let alias = unescape(value).into_owned();
                 if self.definition.field(&alias).is_some() {
                     return Err(invalid!(
                         "Property `{}` already exists in schema",
@@ -252,5 +261,23 @@ impl Parser<'_> {
             ));
         }
         Ok(())
+    }
+}
+
+/// Removes the backslashes that an escaping function adds. The one in `DOMAIN\user` stays.
+fn unescape_punctuation(mut text: &[u8]) -> Vec<u8> {
+    let mut unescaped = Vec::with_capacity(text.len());
+    loop {
+        let (byte, rest) = match text {
+            [b'\\', byte, rest @ ..]
+                if byte.is_ascii_punctuation() || byte.is_ascii_whitespace() =>
+            {
+                (byte, rest)
+            }
+            [byte, rest @ ..] => (byte, rest),
+            [] => return unescaped,
+        };
+        unescaped.push(*byte);
+        text = rest;
     }
 }

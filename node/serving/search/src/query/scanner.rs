@@ -3,7 +3,7 @@
 use quoris_resp::excerpt;
 
 use crate::error::{Error, Result, invalid};
-use crate::text::is_word_byte;
+use crate::text::{character_len, first_character, fold_word, unescape, word_len};
 
 /// Punctuation that only separates words.
 const IGNORED: &[u8] = b"!#&+,./<>?^`";
@@ -49,6 +49,7 @@ impl<'a> Scanner<'a> {
                 b'\\' if self.rest().len() > 1 => return Some(b'\\'),
                 ..=b' ' | 0x7f | b'=' | b'\'' | b'\\' => self.at += 1,
                 byte if IGNORED.contains(&byte) => self.at += 1,
+                0x80.. if !self.is_at_word() => self.at += character_len(self.rest()),
                 byte => return Some(byte),
             }
         }
@@ -68,7 +69,7 @@ impl<'a> Scanner<'a> {
     pub fn accept_keyword(&mut self, keyword: &str) -> bool {
         self.skip_space();
         let mut ahead = *self;
-        let found = ahead.raw(is_word_byte).eq_ignore_ascii_case(keyword.as_bytes());
+        let found = ahead.raw(is_name_byte).eq_ignore_ascii_case(keyword.as_bytes());
         if found {
             *self = ahead;
         }
@@ -87,12 +88,46 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Consumes a word, which must not be empty.
-    pub fn word(&mut self) -> Result<Vec<u8>> {
-        match self.raw(is_word_byte) {
+    /// Consumes the name of a field, a parameter or an attribute, which must not be empty.
+    pub fn name(&mut self) -> Result<Vec<u8>> {
+        match self.raw(is_name_byte) {
             [] => Err(self.syntax_error()),
-            word => Ok(unescape(word)),
+            name => Ok(unescape(name).into_owned()),
         }
+    }
+
+    pub fn is_at_word(&self) -> bool {
+        // An escaped character has up to five bytes.
+        word_len(&self.rest()[..self.rest().len().min(5)]) > 0
+    }
+
+    /// Consumes a word of text, and returns it folded.
+    pub fn word(&mut self) -> Result<String> {
+        let word = &self.rest()[..word_len(self.rest())];
+        if word.is_empty() {
+            return Err(self.syntax_error());
+        }
+        self.at += word.len();
+        Ok(fold_word(&unescape(word)))
+    }
+
+    /// After a word, advances to the next if both are parts of a compound such as `ABC-123` or
+    /// `l’avion`. A hyphen in that place does not negate.
+    pub fn continues_compound(&mut self) -> bool {
+        let mut ahead = *self;
+        if !ahead.is_at_word() {
+            match first_character(ahead.rest()) {
+                Some(joiner @ ('-' | '\u{80}'..)) if !joiner.is_whitespace() => {
+                    ahead.at += joiner.len_utf8();
+                }
+                _ => return false,
+            }
+        }
+        let found = ahead.is_at_word() && ahead.clone().wildcard().is_none();
+        if found {
+            *self = ahead;
+        }
+        found
     }
 
     /// Consumes a string in single or double quotes, and returns its content with its backslashes.
@@ -122,13 +157,11 @@ impl<'a> Scanner<'a> {
     pub fn error(&self, problem: &str) -> Error {
         let mut ahead = *self;
         ahead.eat("@");
-        invalid!("{problem} at offset {} near {}", self.at, excerpt(ahead.raw(is_word_byte)))
+        invalid!("{problem} at offset {} near {}", self.at, excerpt(ahead.raw(is_name_byte)))
     }
 }
 
-pub(super) fn unescape(text: &[u8]) -> Vec<u8> {
-    let mut bytes = text.iter().copied();
-    let next =
-        || bytes.next().map(|byte| if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte });
-    std::iter::from_fn(next).collect()
+/// Whether a byte belongs to a name without being escaped.
+pub(super) fn is_name_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }

@@ -6,12 +6,12 @@
 use quoris_engine::types::geohash::{Point, Shape, cover};
 use roaring::RoaringBitmap;
 
-use super::Selection;
 use super::terms::{Hit, Terms};
+use super::{Selection, tags};
 use crate::definition::{FieldKind, Flag};
 use crate::error::Result;
 use crate::index::{DocumentId, Index, filter};
-use crate::query::{Group, Nearest, Node, Pattern, Proximity, Query};
+use crate::query::{Group, Nearest, Node, Proximity, Query, TagClause};
 use crate::vector::{Probe, Vectors};
 use crate::work::Work;
 
@@ -58,9 +58,11 @@ impl<'a> Evaluator<'a> {
                     self.index.dictionary(*field).postings(*id).add_to(&mut ids, within, work)?;
                 }
             }
-            Node::Tags { field, patterns } => {
+            Node::Tags(clause) => {
+                let TagClause { field, patterns } = &self.query.tags[*clause];
+                let dictionary = self.index.dictionary(*field);
                 for pattern in patterns {
-                    self.add_tags(*field, pattern, &mut ids, within, work)?;
+                    tags::add_matches(dictionary, pattern, &mut ids, within, work)?;
                 }
             }
             Node::Numeric { field, min, max } => {
@@ -101,29 +103,6 @@ impl<'a> Evaluator<'a> {
             Node::Weighted(_, child) => ids = self.evaluate(child, within, work)?,
         }
         Ok(ids)
-    }
-
-    fn add_tags(
-        &self,
-        field: usize,
-        pattern: &Pattern,
-        ids: &mut RoaringBitmap,
-        within: &RoaringBitmap,
-        work: &mut Work<'_>,
-    ) -> Result {
-        let dictionary = self.index.dictionary(field);
-        work.spend(300)?;
-        if pattern.is_literal() {
-            let term = dictionary.find(pattern.prefix());
-            return term.map_or(Ok(()), |term| dictionary.postings(term).add_to(ids, within, work));
-        }
-        for (tag, term) in dictionary.with_prefix(pattern.prefix()) {
-            work.spend(20 + pattern.complexity() * tag.len())?;
-            if pattern.matches(tag) {
-                dictionary.postings(term).add_to(ids, within, work)?;
-            }
-        }
-        Ok(())
     }
 
     /// Finds the documents with a number that passes `test`. All such numbers are in `spans`. Once
@@ -182,7 +161,8 @@ impl<'a> Evaluator<'a> {
                 positions.satisfy(group.proximity, work)
             })?;
         }
-        if self.keeps_groups && group.children.iter().any(|child| !child.terms().is_empty()) {
+        let has_score = |child: &Node| !child.terms().is_empty() || !child.tags().is_empty();
+        if self.keeps_groups && group.children.iter().any(has_score) {
             work.reserve(ids.serialized_size())?;
             self.groups[group.number].clone_from(&ids);
         }
@@ -235,7 +215,7 @@ impl<'a> Evaluator<'a> {
 /// for which documents a distance is known.
 fn cost(node: &Node) -> u8 {
     match node {
-        Node::Nothing | Node::Term(_) | Node::Tags { .. } | Node::Missing { .. } => 0,
+        Node::Nothing | Node::Term(_) | Node::Tags(_) | Node::Missing { .. } => 0,
         Node::All | Node::Numeric { .. } => 1,
         Node::Geo { .. } => 2,
         Node::VectorRange { .. } => 3,

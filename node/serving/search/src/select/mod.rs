@@ -5,6 +5,7 @@
 
 mod evaluate;
 mod score;
+mod tags;
 mod terms;
 
 use quoris_resp::{excerpt, parse_i64};
@@ -144,7 +145,9 @@ pub(crate) struct Selection {
 
 impl Selection {
     fn scores_terms(&self) -> bool {
-        self.is_scored && self.scorer.reads_terms() && !self.query.root.terms().is_empty()
+        self.is_scored
+            && self.scorer.reads_terms()
+            && !(self.query.root.terms().is_empty() && self.query.scored_tags().is_empty())
     }
 
     pub fn needs_statistics(&self) -> bool {
@@ -162,7 +165,7 @@ impl Selection {
         slots: &SlotSet,
         work: &mut Work<'_>,
     ) -> Result<Statistics> {
-        Terms::expand(index, self, work)?.statistics(index, slots, work)
+        Terms::expand(index, self, work)?.statistics(index, &self.query, slots, work)
     }
 
     /// Finds the matches in the slots of `execution`. With `KNN`, they are the nearest of this shard,
@@ -193,10 +196,10 @@ impl Selection {
         let Evaluator { distances, groups, .. } = evaluator;
         let scoring = match statistics {
             _ if !self.scores_terms() => None,
-            Some(statistics) => Some(Scoring::new(index, self, terms, groups, statistics)),
+            Some(statistics) => Some(Scoring::new(index, self, terms, groups, statistics, work)?),
             None => {
-                let statistics = terms.statistics(index, slots, work)?;
-                Some(Scoring::new(index, self, terms, groups, &statistics))
+                let statistics = terms.statistics(index, &self.query, slots, work)?;
+                Some(Scoring::new(index, self, terms, groups, &statistics, work)?)
             }
         };
         Ok(Matches { ids, index, selection: self, documents, distances, scoring })
@@ -228,7 +231,7 @@ impl Matches<'_> {
             && self.index.definition().score_field.is_none()
     }
 
-    /// The score of a match. Without text terms, it is that of the document itself. For
+    /// The score of a match. Without text terms and tags, it is that of the document itself. For
     /// [`Scorer::Bm25Normalized`], the coordinator must divide it by the greatest of all shards.
     pub fn score(&mut self, id: DocumentId, work: &mut Work<'_>) -> Result<f64> {
         let document = self.index.document(id);

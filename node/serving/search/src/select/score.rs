@@ -1,8 +1,8 @@
-//! Scores the text terms of a match.
+//! Scores the text terms and the tags of a match.
 //!
-//! Each word or stem that a query term matches has a score. Unions and intersections add the scores
-//! of their matching children. Other clauses only filter. A word counts with the weight of its field,
-//! and its stem at most once.
+//! Each word or stem that a query term matches has a score, and so has each alternative of a tag
+//! clause. Unions and intersections add the scores of their matching children. Other clauses only
+//! filter. A word counts with the weight of its field, its stem at most once, and a tag once.
 //!
 //! Source: <https://redis.io/docs/latest/develop/ai/search-and-query/advanced-concepts/scoring/>.
 
@@ -10,6 +10,7 @@ use roaring::RoaringBitmap;
 
 use super::Selection;
 use super::evaluate::Positions;
+use super::tags::Alternatives;
 use super::terms::{Hit, Statistics, Terms};
 use crate::error::Result;
 use crate::index::{DocumentId, GAP, Index};
@@ -65,6 +66,14 @@ impl Scorer {
     }
 }
 
+/// A tag clause that adds to scores.
+struct ScoredTags<'a> {
+    clause: usize,
+    alternatives: Alternatives<'a>,
+    /// For each alternative.
+    inverse_frequencies: Vec<f64>,
+}
+
 pub(super) struct Scoring<'a> {
     index: &'a Index,
     selection: &'a Selection,
@@ -78,10 +87,13 @@ pub(super) struct Scoring<'a> {
     hits: Vec<Hit>,
     /// The weighted frequency of each expansion. It is `None` between two documents.
     frequencies: Vec<Option<f64>>,
-    /// The expansions that occur in the current document.
+    /// The expansions, or the alternatives of a tag clause, that occur in the current document.
     found: Vec<usize>,
     /// For each query term, in the current document.
     term_scores: Vec<f64>,
+    tags: Vec<ScoredTags<'a>>,
+    /// For each tag clause, in the current document.
+    tag_scores: Vec<f64>,
 }
 
 impl<'a> Scoring<'a> {
@@ -91,18 +103,29 @@ impl<'a> Scoring<'a> {
         terms: Terms,
         groups: Vec<RoaringBitmap>,
         statistics: &Statistics,
-    ) -> Self {
-        let inverse = |it| {
-            selection.scorer.inverse_frequency(statistics.documents(), statistics.frequency(it))
-        };
-        let positions = match &selection.query.root {
+        work: &mut Work<'_>,
+    ) -> Result<Self> {
+        let query = &selection.query;
+        let inverse = |count| selection.scorer.inverse_frequency(statistics.documents(), count);
+        let mut tags = Vec::new();
+        for clause in query.scored_tags() {
+            let inverse_frequencies = (0..query.tags[clause].patterns.len()).map(|alternative| {
+                work.spend(200)?;
+                Ok(inverse(statistics.tag_frequency(query, clause, alternative)))
+            });
+            let inverse_frequencies = inverse_frequencies.collect::<Result<_>>()?;
+            let alternatives = Alternatives::new(index, &query.tags[clause], work)?;
+            tags.push(ScoredTags { clause, alternatives, inverse_frequencies });
+        }
+        let frequencies = terms.expansions.iter().map(|expansion| statistics.frequency(expansion));
+        let positions = match &query.root {
             Node::And(Group { children, .. }) | Node::Or(children) => Positions::new(children),
             _ => Positions::new(&[]),
         };
-        Scoring {
+        Ok(Scoring {
             index,
             selection,
-            inverse_frequencies: terms.expansions.iter().map(inverse).collect(),
+            inverse_frequencies: frequencies.map(inverse).collect(),
             frequencies: vec![None; terms.expansions.len()],
             found: Vec::new(),
             terms,
@@ -110,8 +133,10 @@ impl<'a> Scoring<'a> {
             average_length: statistics.average_length(),
             positions,
             hits: Vec::new(),
-            term_scores: vec![0.0; selection.query.terms.len()],
-        }
+            term_scores: vec![0.0; query.terms.len()],
+            tags,
+            tag_scores: vec![0.0; query.tags.len()],
+        })
     }
 
     pub fn score(&mut self, id: DocumentId, work: &mut Work<'_>) -> Result<f64> {
@@ -124,6 +149,23 @@ impl<'a> Scoring<'a> {
             Scorer::TfIdf => self.slop(work)? * self.greatest_frequency(id, work)?,
             Scorer::TfIdfByLength => self.slop(work)? * length,
             _ => 1.0,
+        };
+        // A document can match by a tag without having any words.
+        let divisor = if divisor > 0.0 { divisor } else { 1.0 };
+        let average_length = self.average_length;
+        let score_of = |frequency: f64, inverse_frequency: f64| {
+            let product = frequency * inverse_frequency;
+            match scorer {
+                Scorer::DisjunctionMax => frequency,
+                Scorer::TfIdf | Scorer::TfIdfByLength => product,
+                Scorer::Bm25Legacy => {
+                    product / (frequency + K1 * (1.0 - LEGACY_B + LEGACY_B * average_length))
+                }
+                _ => {
+                    product * (K1 + 1.0)
+                        / (frequency + K1 * (1.0 - B + B * length / average_length))
+                }
+            }
         };
 
         self.term_scores.fill(0.0);
@@ -142,19 +184,13 @@ impl<'a> Scoring<'a> {
         for &expansion in &self.found {
             let term = self.terms.expansions[expansion].term;
             let frequency = self.frequencies[expansion].take().expect("it occurs");
-            let product = frequency * self.inverse_frequencies[expansion];
-            let score = match scorer {
-                Scorer::DisjunctionMax => frequency,
-                Scorer::TfIdf | Scorer::TfIdfByLength => product,
-                Scorer::Bm25Legacy => {
-                    product / (frequency + K1 * (1.0 - LEGACY_B + LEGACY_B * self.average_length))
-                }
-                _ => {
-                    product * (K1 + 1.0)
-                        / (frequency + K1 * (1.0 - B + B * length / self.average_length))
-                }
-            };
+            let score = score_of(frequency, self.inverse_frequencies[expansion]);
             self.term_scores[term] = scorer.combine(self.term_scores[term], score);
+        }
+        for ScoredTags { clause, alternatives, inverse_frequencies } in &self.tags {
+            alternatives.find(id, &mut self.found, work)?;
+            let parts = self.found.iter().map(|found| score_of(1.0, inverse_frequencies[*found]));
+            self.tag_scores[*clause] = parts.fold(0.0, |left, right| scorer.combine(left, right));
         }
 
         let sum = self.node_score(&self.selection.query.root, id);
@@ -169,6 +205,7 @@ impl<'a> Scoring<'a> {
     fn node_score(&self, node: &Node, id: DocumentId) -> f64 {
         match node {
             Node::Term(term) => self.term_scores[*term],
+            Node::Tags(clause) => self.tag_scores[*clause],
             Node::And(group) if self.groups[group.number].contains(id) => {
                 group.children.iter().fold(0.0, |sum, child| sum + self.node_score(child, id))
             }

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use quoris_types::SlotSet;
 use roaring::RoaringBitmap;
 
-use super::Selection;
+use super::{Selection, tags};
 use crate::codec::{Decoder, Encoder};
 use crate::error::{Result, invalid};
 use crate::index::{Dictionary, DocumentId, GAP, Index, LENGTH_UNITS_PER_WORD, TermId, word_of};
-use crate::query::{Matcher, Query};
+use crate::query::{Matcher, Query, TagClause};
 use crate::text::Language;
 use crate::work::Work;
 
@@ -28,7 +28,8 @@ const FILTER_BITS: usize = 4096;
 pub struct Statistics {
     documents: u64,
     length_units: u64,
-    /// The number of documents for each position of a query term and name of an expansion.
+    /// The number of documents for each position of a query term and name of an expansion, and for
+    /// each [`tag_key`].
     frequencies: BTreeMap<(u64, Vec<u8>), u64>,
 }
 
@@ -78,9 +79,21 @@ impl Statistics {
     }
 
     pub(super) fn frequency(&self, expansion: &Expansion) -> f64 {
-        let count = self.frequencies.get(&(expansion.term as u64, expansion.name.clone()));
-        (count.copied().unwrap_or(0).max(1) as f64).min(self.documents())
+        self.frequency_at(&(expansion.term as u64, expansion.name.clone()))
     }
+
+    pub(super) fn tag_frequency(&self, query: &Query, clause: usize, alternative: usize) -> f64 {
+        self.frequency_at(&tag_key(query, clause, alternative))
+    }
+
+    fn frequency_at(&self, key: &(u64, Vec<u8>)) -> f64 {
+        (self.frequencies.get(key).copied().unwrap_or(0).max(1) as f64).min(self.documents())
+    }
+}
+
+/// Tag clauses are numbered after the text terms, and their alternatives are named by position.
+fn tag_key(query: &Query, clause: usize, alternative: usize) -> (u64, Vec<u8>) {
+    ((query.terms.len() + clause) as u64, (alternative as u32).to_be_bytes().to_vec())
 }
 
 /// A word or a stem that a query term matches.
@@ -199,6 +212,7 @@ impl Terms {
     pub fn statistics(
         &self,
         index: &Index,
+        query: &Query,
         slots: &SlotSet,
         work: &mut Work<'_>,
     ) -> Result<Statistics> {
@@ -210,6 +224,16 @@ impl Terms {
                 index.dictionary(*field).postings(*id).add_to(&mut ids, &visible, work)?;
             }
             frequencies.insert((expansion.term as u64, expansion.name.clone()), ids.len());
+        }
+        for clause in query.scored_tags() {
+            let TagClause { field, patterns } = &query.tags[clause];
+            for (alternative, pattern) in patterns.iter().enumerate() {
+                let mut ids = RoaringBitmap::new();
+                tags::add_matches(index.dictionary(*field), pattern, &mut ids, &visible, work)?;
+                if !ids.is_empty() {
+                    frequencies.insert(tag_key(query, clause, alternative), ids.len());
+                }
+            }
         }
         let length_units = index.length_units(slots, work)?;
         Ok(Statistics { documents: visible.len(), length_units, frequencies })

@@ -54,6 +54,31 @@ fn aggregate(
 }
 
 #[test]
+fn groups_see_all_values_of_a_json_path_from_dialect_3_on() {
+    let store = store(
+        "i ON JSON SCHEMA $.g[*] AS g TAG $.g AS array TAG $.n[*] AS n NUMERIC",
+        &[
+            r#"JSON.SET a $ '{"g":["red","blue"],"n":[1,2]}'"#,
+            r#"JSON.SET b $ '{"g":["blue",null],"n":[4]}'"#,
+        ],
+    );
+    check(
+        &store,
+        &[
+            ("* GROUPBY 1 @g REDUCE COUNT 0 AS c DIALECT 2", "[2 [g red c 1] [g blue c 1]]"),
+            ("* GROUPBY 1 @g REDUCE COUNT 0 AS c DIALECT 3", "[2 [g red c 1] [g blue c 2]]"),
+            ("* LOAD 1 @array GROUPBY 1 @array DIALECT 3", "[2 [array red] [array blue]]"),
+            ("'@n:[1 1]' GROUPBY 0 REDUCE TOLIST 1 @g AS l DIALECT 3", "[1 [l [blue red]]]"),
+            (
+                "* GROUPBY 0 REDUCE SUM 1 @n AS s REDUCE FIRST_VALUE 1 @n AS f DIALECT 3",
+                "[1 [s 7 f 1]]",
+            ),
+            (r#"* FILTER '@g == "red"' GROUPBY 1 @g DIALECT 3"#, "[2 [g red] [g blue]]"),
+        ],
+    );
+}
+
+#[test]
 fn steps_transform_rows_in_the_order_of_their_keys() {
     check(
         &fruit(),

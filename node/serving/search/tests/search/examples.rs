@@ -2,7 +2,7 @@
 
 use quoris_resp::{Protocol, Reply};
 use quoris_search::{Context, Definition, Error, Interrupted, Kind, Request};
-use quoris_types::SlotSet;
+use quoris_types::{SlotSet, version};
 
 use crate::store::{Store, words};
 
@@ -94,6 +94,134 @@ fn text_queries() {
 }
 
 #[test]
+fn punctuation_and_spaces_of_any_script_separate_words() {
+    run(
+        "i SCHEMA t TEXT prix€ TEXT g TAG",
+        "
+        HSET a t “walnut” g weiß
+        HSET b t oak—maple\u{a0}l’avion g weiss
+        HSET c t \u{feff}Birch®\u{200b}pizza🍕，豆腐。❤\u{fe0f} g ΟΔΟΣ
+        HSET d t 'Straße ΟΔΟΣ cafe\u{301} Eis\u{ad}tee l\\’eau' prix€ oak
+        ? walnut -> [1 a]
+        ? «walnut» -> [1 a]
+        ? maple avion -> [1 b]
+        ? \"oak—maple l’avion\" -> [1 b]
+        ? l’avi* -> [1 b]
+        ? %l’avian% -> [1 b]
+        ? -oak—maple -walnut -birch -> [1 d]
+        ? birch pizza 🍕 豆腐 ❤ -> [1 c]
+        ? @t:Birch® -> [1 c]
+        ? STRASSE οδος cafe\u{301} eistee -> [1 d]
+        ? STRAẞ* -> [1 d]
+        ? cafe -> [0]
+        ? l\\’eau -> [1 d]
+        ? eau -> [0]
+        ? @prix€:oak -> [1 d]
+        ? @g:{WEIẞ} -> [1 a]
+        ? @g:{οδος} -> [1 c]
+        ",
+    );
+}
+
+#[test]
+fn a_hyphen_within_a_word_does_not_negate() {
+    run(
+        "i SCHEMA t TEXT u TEXT",
+        r"
+        HSET a t ABC-123
+        HSET b t ABC-456
+        HSET c t ABC u 123
+        ? ABC-123 -> [2 a c]
+        ABC-123 NOCONTENT -> [2 a c]
+        ? @t:ABC-123 -> [1 a]
+        ? @t:ABC-12* -> [1 a]
+        ? @t:*BC-123 -> [1 a]
+        ? -ABC-123 -> [1 b]
+        ? ABC -123 -> [1 b]
+        ? ABC-(123) -> [1 b]
+        ? ABC-456|@u:123 -> [2 b c]
+        ",
+    );
+}
+
+#[test]
+fn parameters_match_with_and_without_escapes() {
+    let search = |query: &str, value: &str, reply: &str| {
+        format!("'{query}' PARAMS 2 p '{value}' DIALECT 2 NOCONTENT SORTBY t -> {reply}\n")
+    };
+    let script = [
+        "HSET a g a-b@c.com t '1 a-b@c.com'\n".into(),
+        "HSET b g 'a\\-b\\@c\\.com' t '2 a\\-b\\@c\\.com'\n".into(),
+        "HSET c g alice t '3 l’avion'\n".into(),
+        search("@g:{$p}", "a-b@c.com", "[1 a]"),
+        search("@g:{$p}", r"a\-b\@c\.com", "[2 a b]"),
+        search("@g:{$p*}", r"a\-b", "[2 a b]"),
+        search("@g:{$p}", r"ali\ce", "[0]"),
+        search("@t:$p", "a-b@c.com", "[2 a b]"),
+        search("@t:$p", r"a\-b\@c\.com", "[1 b]"),
+        search("$p", "l’avion", "[1 c]"),
+        search("$p*", "l’av", "[1 c]"),
+        search("%$p%", "l’avian", "[1 c]"),
+        search("$p", "avion | com", "[0]"),
+        search("$p", "*", "[0]"),
+    ];
+    run("i SCHEMA g TAG t TEXT", &script.concat());
+}
+
+#[test]
+fn only_tags_with_a_separator_are_trimmed() {
+    run(
+        "i ON JSON SCHEMA $.g AS g TAG $.g AS s TAG SEPARATOR ,",
+        r#"
+        JSON.SET a $ '{"g":"New York "}'
+        JSON.SET b $ '{"g":"New York"}'
+        ? @g:{"New York "} -> [1 a]
+        ? @g:{New\ York\ } -> [1 a]
+        ? @g:{New York} -> [1 b]
+        ? @s:{New York} -> [2 a b]
+        "#,
+    );
+}
+
+#[test]
+fn a_tag_scores_as_a_term() {
+    run(
+        "i SCHEMA g TAG t TEXT v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2",
+        r"
+        HSET a g x,x v a
+        HSET b g x,y v c
+        HSET c g z v b
+        HSET d g xx t word
+        ? @g:{x|y} -> [2 b a]
+        ? @g:{x} ~@g:{y} -> [2 b a]
+        ? @g:{x}|@g:{z} -> [3 c a b]
+        ? (@g:{x}=>{$weight:5})|@g:{z} -> [3 a b c]
+        @g:{x|y|y} WITHSCORES NOCONTENT SCORER TFIDF -> [2 b 3 a 1]
+        @g:{x*} WITHSCORES NOCONTENT SCORER TFIDF -> [3 a 1 b 1 d 1]
+        '@g:{xx} word' WITHSCORES NOCONTENT SCORER TFIDF -> [1 d 4]
+        '@g:{x} -@g:{y}' WITHSCORES NOCONTENT SCORER TFIDF -> [1 a 1]
+        '(@g:{x} @g:{z})|@g:{y}' WITHSCORES NOCONTENT SCORER TFIDF -> [1 b 2]
+        @g:{z} WITHSCORES NOCONTENT -> [1 c 2.03749…
+        '@g:{x|y|z}=>[KNN 3 @v $q]' PARAMS 2 q a NOCONTENT DIALECT 2 -> [3 a c b]
+        ",
+    );
+}
+
+#[test]
+fn languages_without_a_stemmer_of_their_own() {
+    run(
+        "i LANGUAGE tagalog LANGUAGE_FIELD l SCHEMA t TEXT",
+        r"
+        HSET tl t 'mga libros'
+        HSET ms t makanan l malay
+        ? libros -> [1 tl]
+        ? libro -> [0]
+        makan LANGUAGE malay NOCONTENT -> [1 ms]
+        ",
+    );
+}
+
+#[test]
 fn languages() {
     run(
         "i LANGUAGE_FIELD l STOPWORDS 1 die SCHEMA t TEXT",
@@ -142,7 +270,7 @@ fn tags_numbers_and_places() {
         HSET c g "$x" n -0
         HSET bad g newark n many
         ? @g:{ new york } -> [1 a]
-        ? @g:{NEW* | \$x} -> [3 a b c]
+        ? @g:{NEW* | \$x} -> [3 c a b]
         ? @g:{"a-b"} @c:{X\,y} -> [1 a]
         ? @c:{Z} -> [0]
         ? @g:{} -> error: Syntax error…
@@ -252,7 +380,7 @@ fn other_replies() {
     assert_eq!(reply(Kind::TagValues, "i g", Protocol::Resp2), "[a b]");
     assert_eq!(reply(Kind::Keys, "i", Protocol::Resp2), "[d1 d2]");
     assert_eq!(
-        reply(Kind::Search, "i @g:{a} WITHSCORES", Protocol::Resp3),
+        reply(Kind::Search, "i @g:{a} WITHSCORES SCORER TFIDF", Protocol::Resp3),
         "{attributes=[] total_results=1 format=STRING results=[{id=d1 score=1 extra_attributes={g=B,a} values=[]}] warning=[]}"
     );
     let info = reply(Kind::Info, "i", Protocol::Resp2);
@@ -297,6 +425,7 @@ fn definitions() {
         ("i SCHEMA", "Fields arguments are missing"),
         ("i SCHEMA a TEXT a TAG", "Duplicate field in schema - a"),
         ("i SCHEMA a BLOB", "Invalid field type for field `a`"),
+        ("i INDEXALL SCHEMA a TAG", "Bad arguments for INDEXALL"),
         ("i TEMPORARY 5 SCHEMA a TAG", "TEMPORARY is not supported"),
         ("i ON JSON SCHEMA $[ TAG", "Invalid JSONPath '$['"),
         ("i SCHEMA v VECTOR FLAT 2 DIM 0", "outside acceptable bounds"),
@@ -305,6 +434,10 @@ fn definitions() {
         assert!(parse(line).unwrap_err().contains(error), "{line}");
     }
     let definition = parse("i PREFIX 2 a: b: SCHEMA t TEXT").unwrap();
+    let tuned = parse("i ASYNC INDEXALL ENABLE PREFIX 2 a: b: SCHEMA t TEXT");
+    assert_eq!(tuned.as_ref(), Ok(&definition));
+    assert!(parse("i LANGUAGE Tagalog SCHEMA t TEXT").unwrap().min_version() > version::SEARCH);
+    assert_eq!(definition.min_version(), version::SEARCH);
     assert!(definition.covers(b"b:1") && !definition.covers(b"c:1"));
     assert!(definition.altered(&words("i SCHEMA ADD SORTABLE TAG")).is_err());
     let altered = definition.altered(&words("i SCHEMA ADD g AS h TAG")).unwrap();

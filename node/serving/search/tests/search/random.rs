@@ -201,7 +201,7 @@ fn random_queries_and_options_never_panic() {
     let mut store = Store::new(&words(SCHEMA));
     (0..20).for_each(|_| update(rng, &mut store, &mut BTreeMap::new()));
     let tokens = words(
-        r#"@t: @g:{ @n:[ @p:[ @n @v @v:[ ( ) [ ] { } | - ~ * % "'" '"' "\\" " " " " => =>[ =>{ KNN VECTOR_RANGE $q $weight: $slop: ; 1 -inf 1e999 km walk w é "\xff" >= ismissing( the ?"#,
+        r#"@t: @g:{ @n:[ @p:[ @n @v @v:[ ( ) [ ] { } | - ~ * % "'" '"' "\\" " " " " => =>[ =>{ KNN VECTOR_RANGE $q $weight: $slop: ; 1 -inf 1e999 km walk w é ’ ® "\xe2\x80" "\xff" >= ismissing( the ?"#,
     );
     let options = words(
         "LIMIT RETURN SORTBY AS FILTER GEOFILTER INKEYS INFIELDS SLOP INORDER PARAMS WITHSORTKEYS 0 1 2 -1 18446744073709551615 n t v p $",

@@ -9,6 +9,7 @@ use quoris_cluster::CommitError;
 use quoris_engine::spec::{
     Categories, Flags, Group, KeyAccess, Spec, Traits, integer, one_of, string, token,
 };
+use quoris_engine::version::UPGRADE_PENDING;
 use quoris_engine::{Args, CommandError, Result, error, options};
 use quoris_gateway::registry::Required;
 use quoris_gateway::{Outcome, node_error};
@@ -274,6 +275,9 @@ fn new_record(
     definition: &Definition,
     aliases: Vec<ByteString>,
 ) -> Result<IndexRecord> {
+    if cx.server.gateway.cluster.view.topology().cluster_version() < definition.min_version() {
+        return Err(UPGRADE_PENDING);
+    }
     let mut arguments: Vec<_> = definition.to_arguments().into_iter().map(ByteString).collect();
     let name = arguments.remove(0);
     let record = IndexRecord { id: cx.server.entropy.next_u64(), db, name, arguments, aliases };
