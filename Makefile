@@ -127,7 +127,7 @@ bench: tools ## Benchmark against Redis and Valkey; BENCH='throughput --quick' r
 	QUORIS_BIN_DIR=target/release $(CARGO) bench --profile quick --locked -p quoris-tests --bench compare -- $(BENCH)
 
 instructions: tools ## Check the instructions per request against their budgets (requires valgrind); BUILD=debug
-	$(if $(filter debug,$(BUILD)),CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1 $(BUILD_PROGRAMS) --quiet,$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli)
+	$(if $(filter debug,$(BUILD)),$(BUILD_PROGRAMS) --quiet,$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli)
 	.ci/instructions $(BUILD)
 
 sim: ## Run the deterministic cluster simulation; SEEDS=100 (count) FROM=7 (first seed) PROFILE=name ARGS=--help
