@@ -90,7 +90,7 @@ pub struct BenchOptions {
 
 fn main() -> Result<()> {
     let mut suites = Vec::new();
-    let mut options = BenchOptions { rounds: 5, round_ms: 1500, quick: false };
+    let mut options = BenchOptions { rounds: 5, round_ms: 1000, quick: false };
     for argument in std::env::args().skip(1) {
         match argument.as_str() {
             "--quick" => options = BenchOptions { rounds: 3, round_ms: 700, quick: true },
@@ -100,7 +100,8 @@ fn main() -> Result<()> {
             other => bail!("unknown option {other}"),
         }
     }
-    if suites.is_empty() {
+    let is_complete = suites.is_empty();
+    if is_complete {
         let all = "throughput commands capacity spread collections messages scripts idle standalone zones \
                    memory json search eviction snapshots catch-up migration failover features sustained \
                    transactions idle-cluster scale";
@@ -140,6 +141,9 @@ fn main() -> Result<()> {
         if !options.quick && !suite.contains(':') {
             page::update(&suite, &report, &run)?;
         }
+    }
+    if is_complete && !options.quick {
+        page::finish_complete_run(&run)?;
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
             value_bytes: 1024,
             keys: 100_000,
         };
-        let options = BenchOptions { rounds: 3, round_ms: 4 * options.round_ms, ..options };
+        let options = BenchOptions { rounds: 3, round_ms: 6 * options.round_ms, ..options };
         table::row(&format!("SET P{pipeline}"), &table::compare(&quoris, &redis, &load, options)?);
     }
     servers::unpin_load();
