@@ -129,17 +129,7 @@ impl<T: Transport> Recovery<T> {
         run: u64,
         timeout: Duration,
     ) -> Result<Self, Error> {
-        let deadline = Instant::now() + timeout;
-        let inspect_when_started = async |address| loop {
-            match inspect(&transport, address).await {
-                Err(CallError { code: Some(ReplyCode::Starting), .. })
-                    if Instant::now() < deadline => {}
-                result => return result,
-            }
-            sleep(POLL_INTERVAL).await;
-        };
-        let survivors = try_join_all(addresses.iter().map(|it| inspect_when_started(it.as_str())));
-        let survivors = survivors.await.map_err(Error::Unreachable)?;
+        let survivors = inspect_all(&transport, addresses, timeout).await?;
         let topology = plan::newest_topology(&survivors)?;
         let mut recovery =
             Recovery { transport, survivors, plan: Plan::default(), topology, run, timeout };
@@ -564,6 +554,50 @@ fn bus_addresses(node: &Survivor) -> Vec<String> {
     let mut addresses = vec![format!("{reported}:{bus_port}"), format!("{named}:{bus_port}")];
     addresses.dedup();
     addresses
+}
+
+/// Returns those of `candidates` that are members of the same cluster as a node of `named`. The
+/// others are empty, or have been removed or declared lost.
+///
+/// # Errors
+/// [`Error::Unreachable`], because a node that does not answer may hold acknowledged writes.
+pub async fn select_members(
+    transport: &impl Transport,
+    named: &[String],
+    candidates: &[String],
+    timeout: Duration,
+) -> Result<Vec<String>, Error> {
+    let named = inspect_all(transport, named, timeout).await?;
+    let is_member = |Survivor { status, .. }: &Survivor| {
+        let has_left = |other: &Survivor| {
+            other.status.fence.lost.contains(&status.id)
+                || other.status.topology.was_removed(status.id.raft_id())
+        };
+        status.membership_error.is_none()
+            && named.iter().any(|other| other.status.cluster == status.cluster)
+            && !named.iter().any(has_left)
+    };
+    let candidates = inspect_all(transport, candidates, timeout).await?;
+    Ok(candidates.into_iter().filter(is_member).map(|member| member.address).collect())
+}
+
+/// Waits up to `timeout` for nodes that are starting.
+async fn inspect_all(
+    transport: &impl Transport,
+    addresses: &[String],
+    timeout: Duration,
+) -> Result<Vec<Survivor>, Error> {
+    let deadline = Instant::now() + timeout;
+    let inspect_when_started = async |address| loop {
+        match inspect(transport, address).await {
+            Err(CallError { code: Some(ReplyCode::Starting), .. }) if Instant::now() < deadline => {
+            }
+            result => return result,
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    let nodes = try_join_all(addresses.iter().map(|it| inspect_when_started(it.as_str())));
+    nodes.await.map_err(Error::Unreachable)
 }
 
 async fn inspect(transport: &impl Transport, address: &str) -> Result<Survivor, CallError> {

@@ -14,6 +14,9 @@ pub struct Recover {
     /// enough. The others are declared lost where that is needed for a quorum
     #[arg(id = "node", value_name = "HOST:PORT", value_parser = node::endpoint, required = true)]
     pub nodes: Vec<Endpoint>,
+    /// Do not add the other members in the processes of the named nodes
+    #[arg(long)]
+    pub only_named: bool,
     /// Restore the slots of a lost shard from this backup
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub backup: Option<PathBuf>,

@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use quoris_recovery::{CallError, Error, Ownership, Recovery, Transport};
+use quoris_recovery::{CallError, Error, Ownership, Recovery, Transport, select_members};
 use quoris_topology::{Node, ShardId};
 use quoris_types::ReplyCode;
 use serde_json::json;
@@ -75,15 +75,20 @@ impl From<Error> for CliError {
 }
 
 pub async fn run(args: &Recover, connector: &Connector) -> CliResult {
-    let mut survivors = siblings::expand(&args.nodes, connector).await?;
-    // An interrupted run may have added the new nodes already.
-    let joined = inspect_all(&args.new_shard, connector).await?.into_iter();
-    let joined = joined.filter(NewNode::has_joined).map(|node| Endpoint::seed(node.address));
-    survivors.extend(joined.filter(|node| !args.nodes.contains(node)));
-    let addresses: Vec<String> = survivors.iter().map(ToString::to_string).collect();
-
     let progress = RefCell::new(Progress::Quiet);
     let (transport, run) = (Connections { args, connector, progress: &progress }, random_bytes()?);
+    let mut survivors = args.nodes.clone();
+    if !args.only_named {
+        survivors.extend(surviving_siblings(&transport).await?);
+    }
+    // An interrupted run may have added the new nodes already.
+    let joined = inspect_all(&args.new_shard, connector).await?.into_iter();
+    for node in joined.filter(NewNode::has_joined).map(|node| Endpoint::seed(node.address)) {
+        if !survivors.contains(&node) {
+            survivors.push(node);
+        }
+    }
+    let addresses: Vec<String> = survivors.iter().map(ToString::to_string).collect();
     let mut recovery =
         Recovery::diagnose(transport, &addresses, u64::from_le_bytes(run), args.timeout).await?;
     let (mut steps, mut risks) = (recovery.plan().steps.clone(), recovery.plan().risks.clone());
@@ -126,6 +131,25 @@ pub async fn run(args: &Recover, connector: &Connector) -> CliResult {
         print_line("next, replace the lost nodes with `cluster-cli add-node` and take a backup");
     }
     Ok(())
+}
+
+/// Returns the members that share a process with a named node, and are not named themselves.
+async fn surviving_siblings(transport: &Connections<'_>) -> CliResult<Vec<Endpoint>> {
+    let Connections { args, connector, .. } = transport;
+    let mut siblings = siblings::expand(&args.nodes, connector).await?;
+    siblings.retain(|node| !args.nodes.contains(node));
+    if siblings.is_empty() {
+        return Ok(siblings);
+    }
+    let [named, candidates] = [&args.nodes, &siblings]
+        .map(|nodes| nodes.iter().map(ToString::to_string).collect::<Vec<_>>());
+    let members = select_members(transport, &named, &candidates, args.timeout).await;
+    let members = members.map_err(|error| {
+        let advice = "if that node is lost, name every survivor and pass --only-named";
+        CliError::new(ErrorCode::Unreachable, format!("{error}; {advice}"))
+    })?;
+    siblings.retain(|node| members.contains(&node.to_string()));
+    Ok(siblings)
 }
 
 /// Warns if one of `nodes` makes room for restored keys by evicting others.

@@ -168,6 +168,66 @@ fn removed_node_fails_the_readiness_of_its_host_only_if_it_is_the_first() {
     }
 }
 
+/// Starts one host with two shards, and restarts it without the directory of its second node.
+fn host_with_an_emptied_node() -> (Node, [SocketAddr; 2]) {
+    let [port, bus_port] = [2, 2].map(free_port_range);
+    let arguments = ["--cluster-require-join", "yes"];
+    let mut host = Node::prepare_host(1, [port, bus_port], 2, &arguments);
+    let nodes = [port, port + 1].map(|port| SocketAddr::new(host.address().ip(), port));
+    host.restart();
+    wait::until("the second node responds", || is_alive(nodes[1]).then_some(()));
+    cli(&["create", "--yes", "--replicas", "0", &nodes[0].to_string()]).success();
+    host.kill();
+    std::fs::remove_dir_all(host.data_dir().join("node-2")).expect("the directory exists");
+    host.restart();
+    wait::until("the second node responds", || is_alive(nodes[1]).then_some(()));
+    (host, nodes)
+}
+
+#[test]
+fn recovery_skips_the_empty_node_of_a_host_and_can_reuse_it() {
+    let (_host, nodes) = host_with_an_emptied_node();
+    let [survivor, empty] = nodes.map(|node| node.to_string());
+    cli(&["recover", "--yes", &survivor, "--empty", "--new-shard", &empty]).success();
+    wait::until("both shards serve", || {
+        cli(&["check", &survivor]).stdout.starts_with("ok: 2 shards").then_some(())
+    });
+}
+
+#[test]
+fn recovery_gives_up_the_stopped_node_of_a_host_only_on_request() {
+    let (_host, nodes) = host_with_an_emptied_node();
+    query(nodes[1], "SHUTDOWN").expect_err("SHUTDOWN closes the connection");
+    wait::until("the node has stopped", || (!is_alive(nodes[1])).then_some(()));
+    let recover = ["recover", "--yes", &nodes[0].to_string(), "--empty"];
+    let refused = cli(&recover);
+    assert!(refused.stderr.contains("pass --only-named"), "{}", refused.stderr);
+    cli(&[&recover[..], &["--only-named"]].concat()).success();
+}
+
+#[test]
+fn added_node_does_not_take_its_host_out_of_the_load_balancer() {
+    let [port, bus_port, standalone_port, admin_port] = [2, 2, 2, 1].map(free_port_range);
+    let [standalone, admin] = [standalone_port, admin_port].map(|port| port.to_string());
+    let ports = ["--standalone-port", &standalone, "--admin-port", &admin];
+    let arguments = [&["--cluster-require-join", "yes"], &ports[..]].concat();
+    let mut host = Node::prepare_host(1, [port, bus_port], 1, &arguments);
+    host.restart();
+    let probe = |first: &str| {
+        wait::until("the probe reports the nodes", || {
+            Some(http::get(admin_port, "/readyz/standalone", ""))
+                .filter(|it| it.contains(&format!("{port}: {first}")) && it.contains("not joined"))
+        })
+    };
+    assert!(probe("has not joined").starts_with("HTTP/1.1 503"));
+    cli(&["create", "--yes", "--replicas", "0", &host.address().to_string()]).success();
+    host.kill();
+    host.set_arguments(&[&["--nodes", "2"], &arguments[..]].concat());
+    host.restart();
+    let response = probe("ready");
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
 #[test]
 fn failed_node_does_not_affect_others_on_host() {
     let ports = [free_port_range(2), free_port_range(2)];

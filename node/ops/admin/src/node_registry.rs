@@ -289,7 +289,10 @@ impl NodeRegistry {
     pub(crate) async fn standalone_readiness(
         &self,
     ) -> Vec<(u16, NodeStatus<Result<(), NotReady>>)> {
-        let not_ready = |reason: Unfit| NotReady::Reported(reason.to_string());
+        let not_ready = |reason: Unfit| match reason {
+            Unfit::NotJoined => NotReady::NotJoined,
+            _ => NotReady::Reported(reason.to_string()),
+        };
         self.probe(Probe::Gateway, move |server| {
             server.gateway.standalone_readiness().map_err(not_ready)
         })

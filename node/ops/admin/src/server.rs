@@ -298,13 +298,17 @@ async fn handle_readiness(registry: &NodeRegistry, query: Option<&str>) -> HttpR
 fn readiness_response(nodes: Vec<(u16, NodeStatus<Result<(), NotReady>>)>) -> HttpResponse {
     let (mut text, mut status) = (String::new(), StatusCode::OK);
     for (position, (port, node_status)) in nodes.into_iter().enumerate() {
-        let is_removed = matches!(node_status, NodeStatus::Responded(Err(NotReady::Removed)));
+        // Adding and removing a shard must not take the other nodes of its hosts out of service.
+        let is_outside_cluster = matches!(
+            node_status,
+            NodeStatus::Responded(Err(NotReady::Removed | NotReady::NotJoined))
+        );
         let error = match node_status {
             NodeStatus::Responded(readiness) => readiness.err().map(|it| it.to_string()),
             NodeStatus::NotRunning => Some("is not running".to_owned()),
             NodeStatus::Unresponsive => Some("is not responding".to_owned()),
         };
-        if error.is_some() && (position == 0 || !is_removed) {
+        if error.is_some() && (position == 0 || !is_outside_cluster) {
             status = StatusCode::SERVICE_UNAVAILABLE;
         }
         let _ = writeln!(text, "{port}: {}", error.as_deref().unwrap_or("ready"));

@@ -104,6 +104,8 @@ pub struct Exclusions {
 pub enum NotReady {
     #[error("was removed from its cluster")]
     Removed,
+    #[error("has not joined its cluster")]
+    NotJoined,
     /// A condition that the node has described itself.
     #[error("{0}")]
     Reported(String),

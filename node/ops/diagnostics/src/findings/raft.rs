@@ -286,7 +286,9 @@ fn cannot_commit_finding(
             !shard.slots.is_empty() && !shard.members.iter().any(|member| has_data(&member.id))
         };
         let (source, alternative) = if status.view.shards.iter().any(is_lost) {
-            (" --backup DIR", " Without a backup, --empty gives up the keys that no survivor has.")
+            let archives = status.archiving_member().is_some();
+            let source = if archives { " --backup DIR --archive ARCHIVE" } else { " --backup DIR" };
+            (source, " Without a backup, --empty gives up the keys that no survivor has.")
         } else {
             ("", "")
         };
