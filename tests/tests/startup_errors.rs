@@ -104,7 +104,7 @@ fn missing_metadata_prevents_start() {
     let node = node_with_keys();
     let path = node.data_dir().join("meta/meta.log");
     fs::remove_file(&path).expect("the metadata file exists");
-    assert_start_fails(&node, &[path_text(&path), "missing", "restore", "rebuilt by its peers"]);
+    assert_start_fails(&node, &[path_text(&path), "missing", "restore", "replace-node"]);
     assert!(!path.exists(), "a node must not forget its votes");
 }
 

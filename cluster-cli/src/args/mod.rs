@@ -48,7 +48,7 @@ Exit codes:
   2  invalid command line
   3  a node is unreachable, or authentication failed
   4  rejected; nothing was changed
-  5  incomplete; run the command again to resume
+  5  incomplete; the message says what is missing
   6  check: all slots are served, but with reduced redundancy";
 
 /// Create and administer Quoris clusters.

@@ -137,6 +137,10 @@ impl Manifest {
     pub fn read(dir: &Path) -> CliResult<Self> {
         let path = dir.join(MANIFEST_NAME);
         let bytes = fs::read(&path).map_err(|error| {
+            if dir.join("backups").is_dir() {
+                let advice = "get one of its backups with `cluster-cli backup pull`";
+                return CliError::file(dir, format!("this is a repository; {advice}"));
+            }
             CliError::file(&path, format!("{error}; only a complete backup has this file"))
         })?;
         Self::parse(&bytes, &path.display().to_string())

@@ -22,12 +22,13 @@ use crate::{
     },
     backup::{
         indexes, pitr,
-        restore_plan::{RestoreFile, RestorePlan, VerifiedBackup},
+        restore_plan::{RestoreFile, RestorePlan, VerifiedBackup, read_header},
     },
     connect::{
         Connection, Connector, ReplyExt,
         diagnostics::{self, ClusterStatus, info_number, now_ms},
     },
+    endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
     slots::colocate,
     table::{format_bytes, pluralize},
@@ -57,6 +58,7 @@ pub async fn run(args: &Restore, connector: &Connector) -> CliResult {
     let initial_status = diagnostics::collect(&args.node, connector).await?;
     let mut node = Connection::open(&args.node, connector).await?;
     check_version(&plan, &initial_status)?;
+    check_formats(&plan, &args.node, connector).await?;
     check_databases(&plan, &args.selection, &mut node).await?;
     let config = plan.config.as_ref().filter(|_| !args.data_only && args.selection.is_identity());
     let acl_changes = match config {
@@ -161,6 +163,26 @@ fn check_version(plan: &RestorePlan, target: &ClusterStatus) -> CliResult {
         ))),
         _ => Ok(()),
     }
+}
+
+/// Refuses files whose RDB version the target cannot decode.
+async fn check_formats(plan: &RestorePlan, node: &Endpoint, connector: &Connector) -> CliResult {
+    let mut files_by_header = BTreeMap::new();
+    for file in &plan.parts {
+        files_by_header.insert(read_header(&file.path)?, &file.path);
+    }
+    for (header, path) in files_by_header {
+        // A connection decodes one file.
+        let mut unpacker = Connection::open(node, connector).await?;
+        let args = [&b"CLUSTER"[..], b"UNPACK", &header];
+        let reply = unpacker.call_binary(&args, BATCH_TIMEOUT).await?;
+        if let Some(text) = reply.as_error().filter(|text| text.starts_with("ERR")) {
+            let advice = "upgrade the target, or load the file into the server that wrote it and \
+                          use `cluster-cli import`";
+            return Err(CliError::file(path, format!("{text}; {advice}")));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a target with too few databases.

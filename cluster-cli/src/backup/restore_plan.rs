@@ -3,7 +3,8 @@
 //! `backup`, `backup verify`, `restore` and `log prune` all validate a backup with this code.
 
 use std::{
-    fs,
+    fs::{self, File},
+    io::Read as _,
     path::{Path, PathBuf},
 };
 
@@ -55,7 +56,7 @@ impl RestorePlan {
         let (scratch_dir, rdb_path) = unwrapped.unzip();
         match &rdb_path {
             Some(rdb_path) => verify_checksum(rdb_path).map_err(|_| checksum_error(path))?,
-            None => verify_checksum(path)?,
+            None => read_header(path).and_then(|_| verify_checksum(path))?,
         };
         let path = rdb_path.unwrap_or_else(|| path.to_owned());
         let snapshot = SnapshotFile::open(&RealDisk, &path);
@@ -68,6 +69,19 @@ impl RestorePlan {
     pub fn require_complete(&self) -> CliResult {
         self.incomplete_reason.as_ref().map_or(Ok(()), |reason| Err(CliError::aborted(reason)))
     }
+}
+
+/// Returns the signature and the version with which an RDB file starts.
+pub fn read_header(path: &Path) -> CliResult<Vec<u8>> {
+    const HEADER_BYTES: u64 = 9;
+    let mut header = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(HEADER_BYTES).read_to_end(&mut header));
+    read.map_err(|error| CliError::file(path, error))?;
+    if !header.starts_with(b"REDIS") && !header.starts_with(b"VALKEY") {
+        let advice = "name a backup directory or an RDB file, and unpack a compressed one first";
+        return Err(CliError::file(path, format!("not an RDB file; {advice}")));
+    }
+    Ok(header)
 }
 
 /// A backup whose files all match its manifest.

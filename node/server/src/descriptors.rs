@@ -123,8 +123,7 @@ impl DescriptorBudget {
                 effective,
                 "lowered maxclients to fit the limit on open files; raise ulimit -n"
             );
-            let change = config.set(&[(b"maxclients", effective.to_string().as_bytes())], true);
-            change.expect("a lower positive value is valid");
+            config.lower_maxclients(effective);
         }
     }
 }

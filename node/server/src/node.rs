@@ -502,7 +502,9 @@ fn recovery_instructions(server: &Server, dir: &Path) -> String {
     let peer_endpoints: Vec<_> =
         peers.map(|node| format!("{}:{}", node.host, node.client_port(false))).collect();
     if peer_endpoints.is_empty() {
-        return format!("This node has no replica: restore {} from a backup", dir.display());
+        return "This node has no replica: start it on an empty directory, and load a backup with \
+                cluster-cli restore"
+            .to_owned();
     }
     format!(
         "To rebuild this node from another one of its shard ({}), run cluster-cli repair {} {}, and start again",

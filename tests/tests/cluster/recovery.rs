@@ -376,6 +376,31 @@ fn verify_and_restore_reject_a_damaged_backup() {
 }
 
 #[test]
+fn restore_refuses_other_formats_with_advice() {
+    let (dir, target) = (BackupDir::new(), Node::start(&[]));
+    fs::write(dir.path("future.rdb"), b"REDIS0099\xff\0\0\0\0\0\0\0\0").unwrap();
+    fs::write(dir.path("backup.tgz"), b"\x1f\x8b\x08 and some compressed data").unwrap();
+    fs::create_dir_all(dir.path("repository/backups")).unwrap();
+    for (name, advice) in [
+        ("future.rdb", "unknown RDB version 99; upgrade the target"),
+        ("backup.tgz", "not an RDB file"),
+        ("repository", "backup pull"),
+    ] {
+        assert_refused(&dir.restore(name, &target, None, &[]), advice, &target);
+    }
+}
+
+#[test]
+fn backup_has_the_configured_maxclients_instead_of_the_lowered_one() {
+    let dir = BackupDir::new();
+    let node = Node::start_with_launcher(&["prlimit", "--nofile=4000"], &["--maxclients", "5000"]);
+    node.wait_for_log("lowered maxclients");
+    dir.backup("backup", &node);
+    let config = fs::read_to_string(dir.path("backup/config.txt")).unwrap();
+    assert!(config.contains("setting maxclients 5000\n"), "{config}");
+}
+
+#[test]
 fn values_beyond_the_request_limits_are_restored() {
     let (backup_dir, source) = (BackupDir::new(), [Node::start(&[])]);
     let write = |args: &[&str]| call(&source, 3, args);

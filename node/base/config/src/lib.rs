@@ -92,6 +92,8 @@ pub struct Config {
     file_values: Vec<(usize, Value)>,
     /// The version and value of each cluster setting that [`Config::adopt`] has applied.
     adopted: BTreeMap<String, (u64, String)>,
+    /// The configured `maxclients`, and the value to which the node has lowered it.
+    lowered_maxclients: Option<(usize, usize)>,
 }
 
 impl Default for Config {
@@ -107,6 +109,7 @@ impl Default for Config {
             node_index: 0,
             file_values: Vec::new(),
             adopted: BTreeMap::new(),
+            lowered_maxclients: None,
         }
     }
 }
@@ -142,6 +145,26 @@ impl Config {
         let has_changed = self.values[index] != value;
         self.values[index] = value;
         has_changed
+    }
+
+    /// Lowers `maxclients` to what this machine allows.
+    ///
+    /// # Panics
+    /// Panics if `effective` is 0.
+    pub fn lower_maxclients(&mut self, effective: usize) {
+        self.lowered_maxclients = Some((self.maxclients(), effective));
+        let change = self.set(&[(b"maxclients", effective.to_string().as_bytes())], true);
+        change.expect("a lower positive value is valid");
+    }
+
+    /// Like [`Config::format_value`], but without the effect of [`Config::lower_maxclients`].
+    pub fn chosen_value(&self, name: &str) -> Option<String> {
+        match self.lowered_maxclients {
+            Some((chosen, effective)) if name == "maxclients" && self.maxclients() == effective => {
+                Some(chosen.to_string())
+            }
+            _ => self.format_value(name),
+        }
     }
 
     /// Formats the value of a directive as `CONFIG GET` does. Returns `None` for an unknown name.

@@ -30,6 +30,10 @@ const DATA_ENTRIES: [&str; 6] = [
     GroupWatermark::TOPOLOGY,
 ];
 
+/// The remedy for a data directory that cannot be repaired.
+pub const REPLACEMENT_ADVICE: &str = "start the node on an empty directory, and run `cluster-cli \
+    replace-node`, or `cluster-cli restore` if it has no replica";
+
 /// Why a data directory was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
@@ -44,7 +48,7 @@ pub enum IdentityError {
     #[error("{path}: locked by a running node; stop it or choose another directory")]
     InUse { path: PathBuf },
     #[error(
-        "{path}: not a node id of 40 hexadecimal digits followed by a known format; restore it from a backup or choose an empty directory"
+        "{path}: not a node id of 40 hexadecimal digits followed by a known format; {REPLACEMENT_ADVICE}"
     )]
     Corrupt { path: PathBuf },
     #[error(
@@ -58,8 +62,11 @@ pub enum IdentityError {
     )]
     Unversioned { path: PathBuf },
     #[error(
-        "{path}: there is data but no {ID_FILE} beside it; restore {ID_FILE} from a backup or choose an empty directory"
+        "{path}: this is a backup, and was left unchanged; start the node on an empty directory, \
+         and load the backup with `cluster-cli restore`"
     )]
+    Backup { path: PathBuf },
+    #[error("{path}: there is data but no {ID_FILE} beside it; {REPLACEMENT_ADVICE}")]
     MissingId {
         /// The first data file or directory found.
         path: PathBuf,
@@ -105,6 +112,8 @@ impl DataDir {
         // A directory of another format must not even gain a lock file.
         if Self::is_initialized(disk.as_ref(), dir) {
             read_id(disk.as_ref(), &dir.join(ID_FILE), supported_version)?;
+        } else {
+            reject_data_without_id(disk.as_ref(), dir)?;
         }
         disk.create_dir_all(dir).map_err(io_error("create the directory", dir))?;
         let lock_path = dir.join(LOCK_FILE);
@@ -117,7 +126,6 @@ impl DataDir {
         let (node_id, version) = if has_id {
             read_id(disk.as_ref(), &id_path, supported_version)?
         } else {
-            reject_data_without_id(disk.as_ref(), dir)?;
             let id = hex::encode(new_id);
             write_id(disk.as_ref(), &id_path, &id, supported_version)?;
             (id, supported_version)
@@ -279,6 +287,14 @@ fn reject_data_without_id(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityErr
         let path = dir.join(name);
         if disk.exists(&path).map_err(io_error("look for the file", &path))? {
             return Err(IdentityError::MissingId { path });
+        }
+    }
+    // Other files are no reason: like Redis, a node runs in the working directory by default.
+    let manifest = dir.join("manifest.json");
+    if disk.exists(&manifest).map_err(io_error("look for the file", &manifest))? {
+        let names = disk.list(dir).map_err(io_error("list the directory", dir))?;
+        if names.iter().any(|name| name.starts_with("shard-") && name.contains(".rdb")) {
+            return Err(IdentityError::Backup { path: dir.to_owned() });
         }
     }
     Ok(())

@@ -63,7 +63,7 @@ pub use disk::{
     replace_private_file,
 };
 pub use event_store::{EventStore, EventStoreError};
-pub use identity::{DataDir, IdentityError};
+pub use identity::{DataDir, IdentityError, REPLACEMENT_ADVICE};
 pub use log::{
     Archive, ArchiveWatermark, ArchiveWatermarks, ArchivedSegment, Log, LogError, LogItem,
     LogOptions, LogRange, LogTail, Record, RecordKind, SkippedCommand, Stamp, TERMS_PER_GENERATION,

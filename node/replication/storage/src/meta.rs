@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub use disk::{Compaction, Meta};
 
 use crate::disk::Disk;
-use crate::identity::DataDir;
+use crate::identity::{DataDir, REPLACEMENT_ADVICE};
 
 /// Why metadata could not be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -26,16 +26,10 @@ pub enum MetaError {
         source: io::Error,
     },
     /// The directory has a node's data, but the metadata file is missing.
-    #[error(
-        "{path}: missing, although there is a log beside its directory; restore it from a backup, \
-         or empty the data directory and let this node be rebuilt by its peers"
-    )]
+    #[error("{path}: missing, although there is a log beside its directory; {REPLACEMENT_ADVICE}")]
     Missing { path: PathBuf },
     /// The file is corrupt or is not a metadata store.
-    #[error(
-        "{path}: damaged or not a metadata store ({detail}); restore the data directory from a \
-         backup, or empty it and let this node be rebuilt by its peers"
-    )]
+    #[error("{path}: damaged or not a metadata store ({detail}); {REPLACEMENT_ADVICE}")]
     Corrupt { path: PathBuf, detail: String },
     /// An earlier write or sync failed, so what is on disk is unknown.
     #[error("{path}: not written because an earlier attempt failed ({detail})")]

@@ -84,6 +84,22 @@ fn data_without_an_identity_is_refused_and_other_files_are_not() {
 }
 
 #[test]
+fn a_backup_is_refused_unchanged() {
+    on_both_disks(|disk, dir| {
+        disk.create_dir_all(dir).unwrap();
+        let names = ["manifest.json", "shard-0123456789ab-index-7.rdb"];
+        names.iter().for_each(|name| write(disk, &dir.join(name), b""));
+        let error = DataDir::open(disk, dir, ID).unwrap_err().to_string();
+        assert!(error.contains("this is a backup"), "{error}");
+        assert_eq!(disk.list(dir).unwrap(), names);
+
+        // Many projects have a manifest.
+        disk.remove_file(&dir.join(names[1])).unwrap();
+        DataDir::open(disk, dir, ID).unwrap();
+    });
+}
+
+#[test]
 fn a_new_identity_survives_a_crash() {
     let memory = MemoryDisk::new();
     let id = DataDir::open(&memory.mount(), Path::new("/data"), ID).unwrap().node_id();

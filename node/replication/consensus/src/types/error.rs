@@ -35,8 +35,9 @@ pub enum GroupError {
     /// A part of the data directory is missing or outdated, and there is no replica to catch up
     /// from.
     #[error(
-        "state has been lost: {0}. This node has no replica: restore the directory from a backup, \
-         or, if some data is left, start with that after cluster-cli repair --accept-loss"
+        "state has been lost: {0}. This node has no replica: start it on an empty directory and \
+         run cluster-cli restore, or, if some data is left, start with that after cluster-cli \
+         repair --accept-loss"
     )]
     LostState(String),
     /// The group has stopped.

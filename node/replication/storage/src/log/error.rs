@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use quoris_types::LogIndex;
 
+const REPAIR_ADVICE: &str = "let this node be rebuilt by its peers with `cluster-cli repair`, or if \
+    it has no replica, start it on an empty directory and run `cluster-cli restore`";
+
 /// An error of a [`Log`](super::Log) or an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
@@ -18,8 +21,7 @@ pub enum LogError {
     /// A record that had been completely written is corrupt.
     #[error(
         "{path}: the record at byte {offset} is damaged ({detail}) and is not the torn end of the \
-         log; restore the data directory from a backup, or let this node be rebuilt by its peers: \
-         see cluster-cli repair"
+         log; {REPAIR_ADVICE}"
     )]
     Corrupt {
         /// The segment.
@@ -42,10 +44,7 @@ pub enum LogError {
         offset: u64,
     },
     /// A segment's header is unreadable, or of another format.
-    #[error(
-        "{path}: {detail}; restore the data directory from a backup, or let this node be rebuilt by \
-         its peers: see cluster-cli repair"
-    )]
+    #[error("{path}: {detail}; {REPAIR_ADVICE}")]
     InvalidSegment {
         /// The segment.
         path: PathBuf,

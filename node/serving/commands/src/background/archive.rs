@@ -185,7 +185,7 @@ impl Server {
         let (config, defaults, mut text) =
             (self.gateway.config.borrow(), Config::default(), String::new());
         for directive in DIRECTIVES.iter().filter(|directive| directive.is_backed_up()) {
-            let value = config.format_value(directive.name);
+            let value = config.chosen_value(directive.name);
             if value != defaults.format_value(directive.name) {
                 let _ = writeln!(text, "setting {} {}", directive.name, value.unwrap_or_default());
             }

@@ -43,7 +43,8 @@ use std::sync::Arc;
 use quoris_bus::Secret;
 use quoris_env::Entropy;
 use quoris_storage::{
-    DataDir, Disk, IdentityError, Meta, MetaError, read_file, replace_private_file,
+    DataDir, Disk, IdentityError, Meta, MetaError, REPLACEMENT_ADVICE, read_file,
+    replace_private_file,
 };
 use quoris_topology::{
     Address, ClusterId, NodeId, Plan, PlanError, PlannedShard, ShardId, Topology,
@@ -89,7 +90,7 @@ pub enum BootstrapConfigError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The bootstrap configuration file is missing, malformed or belongs to another node.
-    #[error("{path}: {reason}; restore it from a backup, or empty the data directory and add the node again", path = path.display())]
+    #[error("{path}: {reason}; {REPLACEMENT_ADVICE}", path = path.display())]
     Corrupt { path: PathBuf, reason: String },
     /// The node's configured address is invalid.
     #[error("invalid node address: {0}; check port, cluster-port and cluster-announce-*")]
