@@ -36,7 +36,7 @@
 //! - `migration`: slot migration
 //! - `failover`: 20 leader kills
 //! - `features`: TLS, a restricted ACL user, a Redis replica
-//! - `sustained`: large values for one minute
+//! - `sustained`: large values, for long enough to include snapshots
 //! - `scale`: failover, resharding and a full restart with 99 nodes
 //! - `idle-cluster`: CPU usage of idle clusters
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real time")]
@@ -75,7 +75,9 @@ mod traces;
 mod transactions;
 mod zones;
 
-use anyhow::{Result, bail};
+use std::panic::catch_unwind;
+
+use anyhow::{Result, anyhow, bail, ensure};
 
 /// The duration and coverage of a benchmark run.
 #[derive(Clone, Copy, Debug)]
@@ -109,41 +111,53 @@ fn main() -> Result<()> {
     }
     let run = page::describe_run()?;
     println!("{run}\nP is the pipeline depth, and conn. the number of client connections.\n");
+    let mut failed = Vec::new();
     for suite in suites {
-        let (name, filter) = suite.split_once(':').unwrap_or((&suite, ""));
-        match name {
-            "throughput" => throughput::run(options, filter)?,
-            "commands" => commands::run(options, filter)?,
-            "capacity" => capacity::run(options)?,
-            "spread" => capacity::run_spread(options)?,
-            "collections" => collections::run(options)?,
-            "messages" => messages::run(options)?,
-            "scripts" => scripts::run(options)?,
-            "idle" => idle::run()?,
-            "standalone" => standalone::run(options)?,
-            "transactions" => transactions::run(options)?,
-            "zones" => zones::run(options)?,
-            "memory" => memory::run(options)?,
-            "json" => json::run(options)?,
-            "search" => search::run(options)?,
-            "eviction" => eviction::run(options)?,
-            "snapshots" => snapshots::run(options)?,
-            "catch-up" => catch_up::run(options)?,
-            "migration" => migration::run(options)?,
-            "failover" => failover::run(options)?,
-            "features" => features::run(options)?,
-            "scale" => scale::run()?,
-            "idle-cluster" => scale::idle()?,
-            "sustained" => sustained::run(options)?,
-            other => bail!("unknown benchmark suite {other}"),
-        }
+        // A complete run takes long, so the other suites continue after a failure.
+        let result = catch_unwind(|| run_suite(&suite, options));
+        let result = result.unwrap_or_else(|_| Err(anyhow!("the suite has panicked")));
         let report = page::take_report();
-        if !options.quick && !suite.contains(':') {
+        if let Err(error) = result {
+            eprintln!("{suite}: {error:#}");
+            servers::unpin_load();
+            failed.push(suite);
+        } else if !options.quick && !suite.contains(':') {
             page::update(&suite, &report, &run)?;
         }
     }
+    ensure!(failed.is_empty(), "these suites have failed: {}", failed.join(" "));
     if is_complete && !options.quick {
         page::finish_complete_run(&run)?;
     }
     Ok(())
+}
+
+fn run_suite(suite: &str, options: BenchOptions) -> Result<()> {
+    let (name, filter) = suite.split_once(':').unwrap_or((suite, ""));
+    match name {
+        "throughput" => throughput::run(options, filter),
+        "commands" => commands::run(options, filter),
+        "capacity" => capacity::run(options),
+        "spread" => capacity::run_spread(options),
+        "collections" => collections::run(options),
+        "messages" => messages::run(options),
+        "scripts" => scripts::run(options),
+        "idle" => idle::run(),
+        "standalone" => standalone::run(options),
+        "transactions" => transactions::run(options),
+        "zones" => zones::run(options),
+        "memory" => memory::run(options),
+        "json" => json::run(options),
+        "search" => search::run(options),
+        "eviction" => eviction::run(options),
+        "snapshots" => snapshots::run(options),
+        "catch-up" => catch_up::run(options),
+        "migration" => migration::run(options),
+        "failover" => failover::run(options),
+        "features" => features::run(options),
+        "scale" => scale::run(),
+        "idle-cluster" => scale::idle(),
+        "sustained" => sustained::run(options),
+        other => bail!("unknown benchmark suite {other}"),
+    }
 }

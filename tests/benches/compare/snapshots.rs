@@ -17,6 +17,8 @@ use crate::steady::{SteadyLoad, percentile};
 /// The number of writers. Each sends 1,000 writes per second.
 const CONNECTIONS: usize = 20;
 const VALUE_BYTES: usize = 32;
+/// The number of snapshots per server. The table has a row for each.
+const SNAPSHOTS: usize = 3;
 
 /// Runs the benchmark and prints its table.
 pub fn run(options: BenchOptions) -> Result<()> {
@@ -27,7 +29,7 @@ pub fn run(options: BenchOptions) -> Result<()> {
         "| server | duration | memory, relative to before | p50 | p99 | p99.9 | max |\n\
          |---|---|---|---|---|---|---|"
     );
-    for _ in 0..options.rounds {
+    for _ in 0..SNAPSHOTS {
         measure_snapshot("Quoris", &servers::quoris_unpinned(Durability::Log), keys)?;
         measure_snapshot("Redis", &servers::redis_unpinned()?, keys)?;
     }
