@@ -79,7 +79,8 @@ pub fn read_header(path: &Path) -> CliResult<Vec<u8>> {
     read.map_err(|error| CliError::file(path, error))?;
     if !header.starts_with(b"REDIS") && !header.starts_with(b"VALKEY") {
         let advice = "name a backup directory or an RDB file, and unpack a compressed one first";
-        return Err(CliError::file(path, format!("not an RDB file; {advice}")));
+        let message = format!("the file is damaged or is not an RDB file; {advice}");
+        return Err(CliError::file(path, message));
     }
     Ok(header)
 }
