@@ -8,9 +8,12 @@
 //! et al., "Swarm Testing", ISSTA 2012.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quoris_config::Config;
-use quoris_env::{BufferBudgets, MigrationLimits, ReplicationLimits, ScriptLimits, SizeLimits};
+use quoris_env::{
+    BufferBudgets, MigrationLimits, ReplicationLimits, ScriptLimits, SearchLimits, SizeLimits,
+};
 use quoris_storage::LogOptions;
 
 use crate::disk::{ARCHIVE_DIR, DATA_DIR};
@@ -139,8 +142,10 @@ impl NodeSettings {
 }
 
 fn random_limits(rng: &mut Random) -> SizeLimits {
-    let SizeLimits { log, replication, migration, scripts, buffers } = SizeLimits::default();
+    let SizeLimits { log, replication, migration, scripts, buffers, search } =
+        SizeLimits::default();
     SizeLimits {
+        search: random_search_limits(&mut rng.clone(), search),
         log: LogOptions {
             spare_bytes: *rng.choose(&[0, 32 << 10, log.spare_bytes]),
             cache_bytes: *rng.choose(&[1, 4 << 10, log.cache_bytes]),
@@ -163,5 +168,14 @@ fn random_limits(rng: &mut Random) -> SizeLimits {
         scripts: ScriptLimits { entry_bytes: *rng.choose(&[1, 700, scripts.entry_bytes]) },
         // The replies of the workloads are short.
         buffers: BufferBudgets { partial_reply_bytes: 64, ..buffers },
+    }
+}
+
+fn random_search_limits(rng: &mut Random, defaults: SearchLimits) -> SearchLimits {
+    SearchLimits {
+        inline_max: *rng.choose(&[Duration::ZERO, Duration::ZERO, defaults.inline_max]),
+        backlog_keys: *rng.choose(&[1, 8, defaults.backlog_keys]),
+        cached_bytes_min: *rng.choose(&[0, 0, defaults.cached_bytes_min]),
+        delay_max: Duration::from_millis(*rng.choose(&[0, 3, 30])),
     }
 }

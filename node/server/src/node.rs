@@ -31,8 +31,8 @@ use quoris_gateway::process::{NoProcess, Process};
 use quoris_gateway::users::{AclTable, load_configured};
 use quoris_gateway::{Listener, Listeners, Ports, Tls, UnixSocket};
 use quoris_shard::{
-    ApplyMonitor, CrashedIndexes, ImportError, LazyFree, Loading, PendingSettings, Shard,
-    ShardMachine, ShardMigrationHandler, bytes_on_disk, empty_engine, import_redis_data,
+    ApplyMonitor, ImportError, IndexParts, LazyFree, Loading, PendingSettings, Shard, ShardMachine,
+    ShardMigrationHandler, bytes_on_disk, empty_engine, import_redis_data,
 };
 use quoris_storage::{Disk, LogOptions, LostWrites, read_file};
 use tokio::task::JoinSet;
@@ -337,7 +337,7 @@ fn new_shard<T: Transport>(
         stop,
         limits: env.limits,
         apply_monitor: apply_monitor.map_err(failed_to("open apply.marker"))?,
-        crashed_indexes: CrashedIndexes::open(&env.disk, env.data.path())
+        indexes: IndexParts::open(env, !config.is_in_memory())
             .map_err(failed_to("read crashed-indexes"))?,
     }))
 }

@@ -20,7 +20,7 @@ use quoris_gateway::Ports;
 use quoris_gateway::registry::Registry;
 use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_shard::{
-    ApplyMonitor, BufferUsage, CommandSet, CrashedIndexes, Host, LazyFree, MemoryLimit,
+    ApplyMonitor, BufferUsage, CommandSet, Host, IndexParts, LazyFree, MemoryLimit,
     PendingSettings, ProcessMemory, Service, Shard, ShardMachine, ShardOptions, ShardParts,
     empty_engine,
 };
@@ -274,8 +274,7 @@ impl TestShard {
             stop,
             limits: env.limits,
             apply_monitor: ApplyMonitor::open(&*env.disk, env.data.path()).expect("it is new"),
-            crashed_indexes: CrashedIndexes::open(&env.disk, env.data.path())
-                .expect("it is absent"),
+            indexes: IndexParts::open(&env, false).expect("the files are absent"),
         });
         let (node, registry) =
             (Rc::new(TestNode::default()), Registry::new(std::iter::empty(), |_| None));

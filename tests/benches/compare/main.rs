@@ -30,6 +30,7 @@
 //! - `memory`: bytes per key and per element
 //! - `json`: memory per document, updates of a large one, and log entries of a bulk load
 //! - `search`: indexes of text and of vectors; needs `wordnet-base`, and downloads a model
+//! - `corpus[:scale]`: search on many long documents and vectors, against tantivy and faiss
 //! - `eviction`: behavior at `maxmemory`
 //! - `snapshots`: client latency during a snapshot
 //! - `catch-up`: client latency while a follower catches up
@@ -46,6 +47,7 @@ mod capacity;
 mod catch_up;
 mod collections;
 mod commands;
+mod corpus;
 mod delay;
 mod eviction;
 mod failover;
@@ -105,7 +107,7 @@ fn main() -> Result<()> {
     let is_complete = suites.is_empty();
     if is_complete {
         let all = "throughput commands capacity spread collections messages scripts idle standalone zones \
-                   memory json search eviction snapshots catch-up migration failover features sustained \
+                   memory json search corpus eviction snapshots catch-up migration failover features sustained \
                    transactions idle-cluster scale";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
@@ -149,6 +151,7 @@ fn run_suite(suite: &str, options: BenchOptions) -> Result<()> {
         "memory" => memory::run(options),
         "json" => json::run(options),
         "search" => search::run(options),
+        "corpus" => corpus::run(options, filter),
         "eviction" => eviction::run(options),
         "snapshots" => snapshots::run(options),
         "catch-up" => catch_up::run(options),

@@ -79,6 +79,31 @@ pub fn recall_curves(curves: &[Vec<(f64, f64)>]) -> String {
     svg + &text(250.0, 316, "recall@10 against µs of CPU time per search") + "</svg>\n"
 }
 
+/// Draws one curve per case through the percentiles of its latencies, which are in ascending
+/// milliseconds. The axis of the percentiles is logarithmic.
+pub fn percentile_curves(cases: &[(&str, Vec<f64>)]) -> String {
+    const NINES_MAX: f64 = 3.0;
+    const LATENCY_MAX_MS: u32 = 5;
+    let x = |nines: f64| 60.0 + nines / NINES_MAX * 620.0;
+    let y = |ms: f64| 290.0 - (ms / f64::from(LATENCY_MAX_MS)).min(1.0) * 250.0;
+    let mut svg = canvas_with_legend(335, &[]);
+    for ms in (0..=LATENCY_MAX_MS).map(f64::from) {
+        svg += &line([(x(0.0), y(ms)), (x(NINES_MAX), y(ms))], "#eeeeee");
+        svg += &text(12.0, y(ms) as usize - 6, &format!("{ms} ms"));
+    }
+    for (nines, label) in [(0.3, "50"), (1.0, "90"), (2.0, "99"), (NINES_MAX, "99.9")] {
+        svg += &text(x(nines) - 10.0, 296, label);
+    }
+    for (index, ((name, times), color)) in cases.iter().zip(COLORS).enumerate() {
+        let point = |nines: f64| {
+            (x(nines), y(times[((1.0 - 0.1_f64.powf(nines)) * times.len() as f64) as usize]))
+        };
+        svg += &line((0..=60).map(|step| point(f64::from(step) / 60.0 * NINES_MAX)), color);
+        svg += &bar(60 + index * 200, 8, BAR_HEIGHT as f64, color, name);
+    }
+    svg + &text(260.0, 316, "latency of GET and SET by percentile") + "</svg>\n"
+}
+
 fn canvas_with_legend(height: usize, names: &[&str]) -> String {
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" \

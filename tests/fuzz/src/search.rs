@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use quoris_engine::Rng;
 use quoris_search::{Definition, Error, Index, Kind};
-use quoris_types::{Slot, SlotSet};
+use quoris_types::SlotSet;
 
 use crate::replica::{Replica, assert_one_reply, escape};
 use crate::{commands, lines, pick, read_files, shards, with_memory_limit, words};
@@ -41,10 +41,11 @@ pub fn check(input: &[u8]) -> bool {
             },
             _ => {
                 commands::run_line(&mut replica, line);
+                let known = index.known_keys().into_iter().map(|it| it.key.to_vec());
                 let keys = if name == b"@now" {
-                    index.take_expired(replica.client.now_ms, usize::MAX)
+                    Vec::new()
                 } else {
-                    index.keys_after(None).map(|it| it.key.to_vec()).chain(replica.keys()).collect()
+                    known.chain(replica.keys()).collect()
                 };
                 update(&mut index, &replica, &keys);
             }
@@ -57,27 +58,26 @@ pub fn check(input: &[u8]) -> bool {
 fn build(definition: &Definition, replica: &mut Replica) -> Index {
     let stored = Definition::parse(&definition.to_arguments()).expect("a stored definition parses");
     assert_eq!(stored, *definition);
-    let mut index = Index::new(Arc::new(stored));
+    let mut index = Index::new(Arc::new(stored), replica.engine.keyspace().hasher().clone());
     let keys = replica.keys();
     update(&mut index, replica, &keys);
     index
 }
 
 fn update(index: &mut Index, Replica { engine, client, .. }: &Replica, keys: &[Vec<u8>]) {
-    let definition = Arc::clone(index.definition());
-    for key in keys.iter().filter(|key| definition.covers(key)) {
-        index.update(key, Slot::of_key(key), engine.document(client.db, key, client.now_ms));
-    }
+    let keys = keys.iter().map(Vec::as_slice).filter(|key| index.definition().covers(key));
+    let changes =
+        shards::changes(engine, client.db, keys, client.now_ms.max(engine.last_stamp().now_ms));
+    shards::apply(index, &changes);
 }
 
 fn check_request(index: &Index, replica: &mut Replica, kind: Kind, arguments: &[Vec<u8>]) -> bool {
     static THIRDS: LazyLock<Vec<SlotSet>> = LazyLock::new(|| shards::slot_sets(3));
     let fresh = build(index.definition(), replica);
-    let Replica { engine, client, .. } = &*replica;
+    let client = &replica.client;
     let run = |shards: &[(&Index, &SlotSet)]| {
-        let documents = &|key: &[u8]| engine.document(client.db, key, client.now_ms);
         let reply = with_memory_limit(REQUEST_BYTES_MAX, || {
-            shards::request(shards, documents, (kind, arguments), client.protocol, RESULT_BYTES_MAX)
+            shards::request(shards, (kind, arguments), client.protocol, RESULT_BYTES_MAX)
         });
         reply.inspect(|bytes| assert_one_reply(bytes)).map(|bytes| escape(&bytes))
     };

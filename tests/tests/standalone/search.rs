@@ -3,8 +3,7 @@
 //! With three shards, the keys `b`, `c` and `a` are on the first, the second and the third.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 
 use quoris_tests::client::{info, query_text, wait_for_field};
 use quoris_tests::cluster::Cluster;
@@ -16,11 +15,11 @@ use super::outages::{StopGuard, repeat};
 use super::shards::{connect, migrate, start};
 use super::{Client, Shard, wait_for_gateways};
 
-const NO_TIMEOUT: [&str; 4] = ["--search-timeout", "0", "--script-time-limit", "0"];
-const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT n NUMERIC g TAG";
+pub(super) const NO_TIMEOUT: [&str; 4] = ["--search-timeout", "0", "--script-time-limit", "0"];
+pub(super) const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT n NUMERIC g TAG";
 
 /// Stores `d:0` to `d:<count - 1>`.
-fn fill(client: &mut Client, count: usize) {
+pub(super) fn fill(client: &mut Client, count: usize) {
     let write = |n| format!("HSET d:{n} t \"w{} w{} all\" n {n} g g{}", n % 7, n % 11, n % 3);
     for first in (0..count).step_by(1000) {
         let writes: Vec<_> = (first..count.min(first + 1000)).map(write).collect();
@@ -28,7 +27,7 @@ fn fill(client: &mut Client, count: usize) {
     }
 }
 
-fn count(client: &mut Client, query: &str) -> String {
+pub(super) fn count(client: &mut Client, query: &str) -> String {
     client.call(&format!("FT.SEARCH i \"{query}\" LIMIT 0 0"))
 }
 
@@ -431,13 +430,19 @@ fn fill_with_unique_words(client: &mut Client, count: usize, words: usize) {
     assert_eq!(client.call(&format!("EVAL \"{script}\" 0 {count} {words}")), "1");
 }
 
+/// Creates an index that is many times as large as its keys, because it has each field eight times.
+fn create_costly() -> String {
+    let fields = (0..8).map(|copy| format!(" t AS t{copy} TEXT g AS g{copy} TAG"));
+    format!("FT.CREATE i PREFIX 1 d: SCHEMA{}", fields.collect::<String>())
+}
+
 #[test]
 fn index_of_keys_that_cannot_be_evicted_fails() {
     let arguments = ["--maxmemory", "5mb", "--maxmemory-policy", "volatile-lru"];
     let cluster = start(1, 1, &[&NO_TIMEOUT[..], &arguments].concat());
     let client = &mut connect(&cluster, 0);
     fill_with_unique_words(client, 4000, 20);
-    assert_eq!(client.call(&format!("SET volatile 1 EX 100000; {CREATE}")), "OK; OK");
+    assert_eq!(client.call(&format!("SET volatile 1 EX 100000; {}", create_costly())), "OK; OK");
     assert!(count(client, "*").starts_with("OOM The index does not fit"));
     client.wait_for("SET a b", "OK");
 }
@@ -446,7 +451,7 @@ fn index_of_keys_that_cannot_be_evicted_fails() {
 fn backlog_that_far_exceeds_maxmemory_fails_its_index() {
     let cluster = start(1, 1, &[&NO_TIMEOUT[..], &["--maxmemory", "8mb"]].concat());
     let client = &mut connect(&cluster, 0);
-    assert_eq!(client.call(&format!("{CREATE}; FT.SEARCH i *")), "OK; [0]");
+    assert_eq!(client.call(&format!("{}; FT.SEARCH i *", create_costly())), "OK; [0]");
     fill_with_unique_words(client, 250, 1500);
     assert!(count(client, "*").starts_with("OOM The index does not fit"));
     client.wait_for("SET a b", "OK");
@@ -474,7 +479,7 @@ fn document_whose_terms_exceed_maxmemory_fails_only_its_index() {
         let arguments = ["--maxmemory", "8mb", "--maxmemory-policy", policy];
         let cluster = start(1, 1, &[&NO_TIMEOUT[..], &arguments].concat());
         let client = &mut connect(&cluster, 0);
-        assert_eq!(client.call(CREATE), "OK");
+        assert_eq!(client.call(&create_costly()), "OK");
         fill(client, 1000);
         client.0.call(&["HSET", "d:large", "g", &tags.join(",")]).expect("the server replies");
         assert!(count(client, "*").starts_with("OOM The index does not fit"));
@@ -510,13 +515,13 @@ fn eviction_does_not_make_up_for_the_vacant_memory_of_an_index() {
     fill(client, 1000);
     client.0.call(&["HSET", "d:large", "g", &tags.join(",")]).expect("the server replies");
     assert_eq!(count(client, "@g:{99999}"), "[1]");
-    assert_eq!(client.call("DEL d:large; CONFIG SET maxmemory-policy allkeys-random"), "1; OK");
-    assert_eq!(count(client, "*"), "[1000]");
     let bytes = || info::<u64>(cluster.nodes[0].address(), "search_used_memory_indexes");
     let before = bytes().expect("the field exists");
+    assert_eq!(client.call("DEL d:large; CONFIG SET maxmemory-policy allkeys-random"), "1; OK");
+    assert_eq!(count(client, "*"), "[1000]");
     client.call(&format!("CONFIG SET maxmemory {before}; HSET d:0 n 1"));
     wait::until("the index shrinks", || bytes().filter(|bytes| *bytes < before / 4));
-    assert_ne!(client.call("DBSIZE"), "0");
+    assert_eq!(client.call("DBSIZE"), "1000");
 }
 
 #[test]
@@ -533,37 +538,6 @@ fn document_that_does_not_fit_fails_its_index_until_it_is_deleted() {
 }
 
 #[test]
-fn commands_run_between_slow_searches() {
-    const ROUNDS: u64 = 10;
-    let cluster = start(1, 1, &[]);
-    let client = &mut connect(&cluster, 0);
-    fill(client, 20_000);
-    assert_eq!(client.call(CREATE), "OK");
-    client.wait_for("FT.SEARCH i * LIMIT 0 0", "[20000]");
-    let query: Vec<_> = (0..3000).map(|number| format!("@n:[-{number} inf]")).collect();
-    let search = &format!("FT.SEARCH i '{}' TIMEOUT 100", query.join(" "));
-    let (stop, searches) = (&AtomicBool::new(false), &AtomicU64::new(0));
-    std::thread::scope(|scope| {
-        let _guard = StopGuard(stop);
-        for mut searcher in [0; 6].map(|node| connect(&cluster, node)) {
-            let request = move |_| {
-                assert_eq!(searcher.call(search), "Timeout limit was reached");
-                searches.fetch_add(1, Relaxed);
-            };
-            scope.spawn(move || repeat(stop, request));
-        }
-        let before =
-            wait::until("all searchers run", || Some(searches.load(Relaxed)).filter(|it| *it > 6));
-        for round in 1..=ROUNDS {
-            assert_eq!(client.call("INCR n; GET n"), format!("{round}; {round}"));
-        }
-        // At worst, a search runs before each of the few steps of a round.
-        let count = searches.load(Relaxed) - before;
-        assert!(count <= 5 * ROUNDS, "{count} searches have overtaken the commands");
-    });
-}
-
-#[test]
 fn search_that_has_waited_for_others_gets_its_whole_timeout() {
     let cluster = start(1, 1, &["--standalone-timeout", "2000"]);
     let client = &mut connect(&cluster, 0);
@@ -572,7 +546,7 @@ fn search_that_has_waited_for_others_gets_its_whole_timeout() {
     client.wait_for("FT.SEARCH i * LIMIT 0 0", "[100000]");
     // To end within its timeout, this query would have to read several index entries per nanosecond.
     let query: Vec<_> = (0..3000).map(|number| format!("@n:[-{number} inf]")).collect();
-    let mut searchers = [0; 40].map(|node| connect(&cluster, node));
+    let mut searchers = [0; 120].map(|node| connect(&cluster, node));
     for searcher in &mut searchers {
         searcher.send(&format!("FT.SEARCH i '{}' TIMEOUT 100", query.join(" ")));
     }

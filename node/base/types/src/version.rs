@@ -31,6 +31,9 @@ pub const SAFE_DEFAULTS: u32 = 4;
 /// These two languages in the definition of a search index.
 pub const MALAY_AND_TAGALOG: u32 = SAFE_DEFAULTS;
 
+/// Shards answer an aggregation with partial groups instead of rows.
+pub const PARTIAL_GROUPS: u32 = SAFE_DEFAULTS;
+
 /// The oldest version at which this release serves clients: the newest of the previous release.
 /// Stored data is readable from [`FIRST`] on, and an older cluster raises its version by itself.
 pub const OLDEST: u32 = SHARDING;

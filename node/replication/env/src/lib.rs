@@ -105,6 +105,7 @@ pub struct SizeLimits {
     pub migration: MigrationLimits,
     pub scripts: ScriptLimits,
     pub buffers: BufferBudgets,
+    pub search: SearchLimits,
 }
 
 impl SizeLimits {
@@ -147,6 +148,31 @@ impl Default for BufferBudgets {
             stored_reply_bytes: 64 << 20,
             pubsub_queue_bytes: 32 << 20,
             partial_reply_bytes: 1 << 30,
+        }
+    }
+}
+
+/// How the work of search is divided between the node thread and the workers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SearchLimits {
+    /// A job runs on the node thread if its estimated duration is at most this.
+    pub inline_max: Duration,
+    /// The changed keys that may wait for an index before their writers do.
+    pub backlog_keys: usize,
+    /// A smaller index is built faster than a file would be worth, and gets no cache.
+    pub cached_bytes_min: usize,
+    /// Each other job ends after a random time of up to this. Where [`Offload::Inline`] stands in for
+    /// threads, jobs would otherwise never overlap with anything.
+    pub delay_max: Duration,
+}
+
+impl Default for SearchLimits {
+    fn default() -> Self {
+        Self {
+            inline_max: Duration::from_micros(250),
+            backlog_keys: 4096,
+            cached_bytes_min: 512 << 10,
+            delay_max: Duration::ZERO,
         }
     }
 }

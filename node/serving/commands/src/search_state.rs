@@ -1,19 +1,13 @@
 //! What a node keeps between the searches that it coordinates.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
 
 use quoris_engine::SlotSet;
-use quoris_script::{Fiber, FiberControl};
-use quoris_search::{Checkpoint, Cursors, Error, Interrupted};
+use quoris_search::Cursors;
 use quoris_topology::{ShardId, Topology};
 use quoris_types::SlotRange;
-use tokio::task::yield_now;
 use tokio::time::Instant;
-
-/// How long a merge runs before it yields.
-const TIME_SLICE: Duration = Duration::from_millis(2);
 
 /// A node's state for the `FT.*` commands of its clients.
 pub(crate) struct SearchState {
@@ -23,8 +17,6 @@ pub(crate) struct SearchState {
     created_at: Instant,
     /// The division of the slots in a topology.
     assignments: RefCell<(Weak<Topology>, Rc<[Assignment]>)>,
-    fiber_control: Rc<FiberControl>,
-    slice_started_at: Rc<Cell<Instant>>,
 }
 
 /// The slots of one shard.
@@ -38,15 +30,11 @@ pub(crate) struct Assignment {
 impl SearchState {
     /// `seed` must be random.
     pub(crate) fn new(seed: u64) -> Self {
-        let slice_started_at = Rc::new(Cell::new(Instant::now()));
-        let started_at = Rc::clone(&slice_started_at);
         SearchState {
             changes: tokio::sync::Mutex::default(),
             cursors: RefCell::new(Cursors::new(seed)),
             created_at: Instant::now(),
             assignments: RefCell::new((Weak::new(), Rc::new([]))),
-            fiber_control: FiberControl::new(move |_| started_at.get().elapsed() >= TIME_SLICE),
-            slice_started_at,
         }
     }
 
@@ -58,31 +46,6 @@ impl SearchState {
     /// Frees the idle cursors.
     pub(crate) fn expire_cursors(&self) {
         self.cursors.borrow_mut().expire(self.now_ms());
-    }
-
-    /// Runs `work` for at most `limit`, in time slices.
-    pub(crate) async fn compute<T: 'static>(
-        &self,
-        limit: Duration,
-        work: impl FnOnce(Checkpoint<'_>) -> quoris_search::Result<T> + 'static,
-    ) -> quoris_search::Result<T> {
-        let (control, deadline) = (Rc::clone(&self.fiber_control), Instant::now() + limit);
-        let body = move || {
-            work(&mut || {
-                control.yield_if_due();
-                let must_stop = control.is_fiber_killed() || Instant::now() >= deadline;
-                if must_stop { Err(Interrupted) } else { Ok(()) }
-            })
-        };
-        let fiber = Fiber::start(&self.fiber_control, body);
-        let mut fiber = fiber.map_err(|_| Error::TooLarge)?;
-        loop {
-            self.slice_started_at.set(Instant::now());
-            match fiber.resume() {
-                Some(result) => return result,
-                None => yield_now().await,
-            }
-        }
     }
 
     pub(crate) fn assignments(&self, topology: &Rc<Topology>) -> Rc<[Assignment]> {

@@ -37,7 +37,7 @@ impl Encoder {
 }
 
 /// All methods fail with [`Error::Malformed`].
-pub(crate) struct Decoder<'a>(&'a [u8]);
+pub(crate) struct Decoder<'a>(pub &'a [u8]);
 
 impl<'a> Decoder<'a> {
     /// Runs `decode`, which must consume all of `bytes`.
@@ -47,6 +47,7 @@ impl<'a> Decoder<'a> {
         if decoder.0.is_empty() { Ok(value) } else { Err(Error::Malformed) }
     }
 
+    #[inline]
     pub fn integer(&mut self) -> Result<u64> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {

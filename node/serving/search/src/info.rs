@@ -1,7 +1,9 @@
 //! `FT.INFO`.
 //!
 //! Documents and failures are counted within the slots of the request. Terms, records and memory
-//! describe whole replicas, and are summed over the shards.
+//! describe whole replicas, are estimates in a large index, and are summed over the shards.
+
+use std::sync::Arc;
 
 use quoris_resp::Writer;
 use quoris_types::SlotSet;
@@ -10,6 +12,7 @@ use crate::codec::{Decoder, Encoder};
 use crate::definition::{Definition, Field, FieldKind};
 use crate::error::Result;
 use crate::index::Index;
+use crate::segment::Segment;
 use crate::text::Language;
 use crate::work::Work;
 
@@ -63,37 +66,32 @@ impl Counters {
     pub fn of(index: &Index, slots: &SlotSet, work: &mut Work<'_>) -> Result<Self> {
         let (mut counters, fields) = (Counters::default(), &index.definition().fields);
         let mut add = |sum: Sum, value: usize| counters.sums[sum as usize] += value as u64;
-        add(Sum::Documents, index.restrict(index.indexed().clone(), slots, work)?.len() as usize);
-        add(Sum::TableBytes, index.table_bytes());
-        add(Sum::TotalBytes, index.memory_bytes());
-        for (position, field) in fields.iter().enumerate() {
-            let is_vector = matches!(field.kind, FieldKind::Vector(_));
-            add(
-                if is_vector { Sum::VectorBytes } else { Sum::InvertedBytes },
-                index.field_bytes(position),
-            );
-            if let FieldKind::Text { .. } = field.kind {
-                add(Sum::Terms, index.dictionary(position).len());
-            }
-            if let FieldKind::Text { .. } | FieldKind::Tag { .. } = field.kind {
-                add(Sum::Records, index.dictionary(position).records());
-            }
+        for (position, segment) in index.segments().iter().enumerate() {
+            let tables = &segment.tables;
+            let inverted_bytes = segment.present_share(tables.inverted_bytes());
+            add(Sum::Documents, segment.visible(slots, work)?.len);
+            add(Sum::Terms, new_terms(segment, &index.segments()[..position], work)?);
+            add(Sum::Records, segment.present_share(tables.words.records + tables.tags.records));
+            add(Sum::InvertedBytes, inverted_bytes);
+            add(Sum::TableBytes, segment.memory_bytes() - inverted_bytes);
         }
+        add(Sum::VectorBytes, index.vector_bytes());
+        add(Sum::TotalBytes, index.memory_bytes());
         counters.failures.resize(1 + fields.len(), Failures::default());
         let mut latest = vec![0; 1 + fields.len()];
-        for (document, update, failure) in index.failures() {
-            work.spend(200)?;
+        index.for_each_failure(|key, slot, failure| {
             let positions = [0].into_iter().chain(failure.field.map(|field| 1 + field));
-            for position in positions.filter(|_| slots.contains(document.slot)) {
+            for position in positions.filter(|_| slots.contains(slot)) {
                 let failures = &mut counters.failures[position];
                 failures.count += 1;
-                if update > latest[position] {
-                    latest[position] = update;
-                    failures.key = document.key.to_vec();
+                if failure.number > latest[position] {
+                    latest[position] = failure.number;
+                    failures.key = key.to_vec();
                     failures.error = failure.error.to_string().into();
                 }
             }
-        }
+            work.spend(200)
+        })?;
         Ok(counters)
     }
 
@@ -203,6 +201,19 @@ impl Counters {
             ("last indexing error key", Item::Bulk(failures.map_or(b"N/A", |it| &it.key))),
         ]
     }
+}
+
+/// Estimates from a sample how many words of a segment none of the `larger` ones has.
+fn new_terms(segment: &Segment, larger: &[Arc<Segment>], work: &mut Work<'_>) -> Result<usize> {
+    const SAMPLE_LEN: usize = 128;
+    let terms = &segment.tables.words.terms;
+    let sample = (0..terms.len()).step_by(terms.len().div_ceil(SAMPLE_LEN).max(1));
+    let sample_len = sample.len();
+    work.spend(200 * sample_len * larger.len())?;
+    let is_new = |term: &usize| {
+        larger.iter().all(|it| it.tables.words.terms.find(terms.get(*term)).is_none())
+    };
+    Ok(sample.filter(is_new).count() * terms.len() / sample_len.max(1))
 }
 
 /// Measures of Redis's structures that clients read, and that have no counterpart.

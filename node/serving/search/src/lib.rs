@@ -1,10 +1,9 @@
 //! Search over hashes and JSON documents: definitions, indexes, queries and the merging of results.
 //!
-//! A [`Definition`] holds the arguments of `FT.CREATE`. Each replica derives an [`Index`] from it, and
-//! reports every change of a covered key with [`Index::update`].
-//!
-//! An update only queues the vectors of an `HNSW` field. While [`Index::has_graph_work`], the replica
-//! calls [`Index::build_graph_step`] between requests. Searches scan the vectors that are queued.
+//! A [`Definition`] holds the arguments of `FT.CREATE`. Each replica derives an [`Index`] from it. An
+//! index never changes: [`Index::updated`] takes the covered keys that have, and returns the next one.
+//! Between updates, the replica runs the [tasks](Index::begin_task) that are due. Any of this, and any
+//! request, can run on any thread.
 //!
 //! # Requests
 //!
@@ -27,8 +26,8 @@
 //!   is approximate: it can miss a neighbor, but its distances are exact.
 //! * A result is complete, or the request fails. Nothing is truncated, not even the expansion of a
 //!   prefix.
-//! * An update takes time in proportion to its document.
-//! * The crate has no I/O, threads or clocks. A request calls its [`Checkpoint`] about every 50 µs.
+//! * An update takes time in proportion to its documents.
+//! * The crate has no files, threads or clocks. A job calls its [`Checkpoint`] about every 50 µs.
 //!
 //! # Examples
 //!
@@ -37,7 +36,7 @@
 //!
 //! use quoris_engine::{Engine, Interests, Seeds, Settings, Stamp};
 //! use quoris_resp::{Protocol, Writer};
-//! use quoris_search::{Context, Definition, Index, Kind, Request, merge};
+//! use quoris_search::{Change, Context, Definition, Index, Kind, Request, Update, merge};
 //! use quoris_types::{Slot, SlotSet};
 //!
 //! let mut engine = Engine::new(Settings::default(), Seeds { hash: [0; 16] });
@@ -46,15 +45,17 @@
 //! entry.finish();
 //!
 //! let definition = Arc::new(Definition::parse(&["fruit", "SCHEMA", "t", "TEXT"])?);
-//! let mut index = Index::new(definition.clone());
-//! index.update(b"k", Slot::of_key(b"k"), engine.document(0, b"k", 0));
+//! let change = Change { slot: Slot::of_key(b"k"), document: engine.document(0, b"k").map(Arc::new) };
+//! let update = Update { changes: [(Box::from(*b"k") as Box<[u8]>, change)].into(), ..Update::default() };
+//! let empty = Index::new(definition.clone(), engine.keyspace().hasher().clone());
+//! let index = empty.updated(&update, Default::default(), &mut |_| Ok(())).unwrap();
 //!
 //! let request = Request::parse(&definition, Kind::Search, &["fruit", "apple", "NOCONTENT"])?;
 //! let context = Context {
 //!     slots: &SlotSet::all(),
 //!     statistics: None,
-//!     documents: &|key| engine.document(0, key, 0),
-//!     checkpoint: &mut || Ok(()),
+//!     may_group: true,
+//!     checkpoint: &mut |_| Ok(()),
 //!     max_result_bytes: 1 << 20,
 //! };
 //! let part = index.execute(&request, context)?;
@@ -66,16 +67,18 @@
 
 mod aggregate;
 mod arguments;
+mod bit_set;
+mod cache;
 mod codec;
 mod definition;
 mod error;
-mod hnsw;
 mod index;
 mod info;
 mod part;
 mod query;
 mod request;
 mod search;
+mod segment;
 mod select;
 mod text;
 mod value;
@@ -85,9 +88,11 @@ mod work;
 pub use aggregate::{Aggregation, CursorAccess, Cursors, merge_aggregation};
 pub use definition::Definition;
 pub use error::{Error, Interrupted, Result};
-pub use index::{Index, KnownKey};
+pub use index::{
+    Change, Changes, Index, KnownKey, Outcome, Task, TaskLimits, Update, UpdateError, UpdateLimits,
+};
 pub use info::Progress;
 pub use part::{Part, Reply, merge};
-pub use request::{Context, Documents, Kind, Request};
+pub use request::{Context, Kind, Request};
 pub use select::Statistics;
 pub use work::Checkpoint;

@@ -21,6 +21,7 @@ pub(crate) enum Content {
     Names(Vec<Vec<u8>>),
     Counters(Counters),
     Aggregate(aggregate::Rows),
+    Groups(aggregate::Groups),
 }
 
 impl Part {
@@ -50,6 +51,10 @@ impl Part {
                 out.integer(4);
                 rows.encode(&mut out);
             }
+            Content::Groups(groups) => {
+                out.integer(5);
+                groups.encode(&mut out);
+            }
         }
         out.0
     }
@@ -62,6 +67,7 @@ impl Part {
             2 => input.list(Decoder::bytes).map(Content::Names),
             3 => Counters::decode(input).map(Content::Counters),
             4 => aggregate::Rows::decode(input).map(Content::Aggregate),
+            5 => aggregate::Groups::decode(input).map(Content::Groups),
             _ => Err(Error::Malformed),
         });
         content.map(Part)

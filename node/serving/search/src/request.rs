@@ -1,6 +1,7 @@
 //! Requests, and their execution on one shard.
 
-use quoris_engine::DocumentRef;
+use std::collections::BTreeSet;
+
 use quoris_resp::excerpt;
 use quoris_types::SlotSet;
 
@@ -12,6 +13,7 @@ use crate::index::Index;
 use crate::info::Counters;
 use crate::part::{Content, Part};
 use crate::search::Search;
+use crate::segment::terms::{field_bytes, tag_of};
 use crate::select::{Selection, Statistics};
 use crate::work::{Checkpoint, Work};
 
@@ -57,16 +59,14 @@ pub(crate) enum Operation {
     Keys,
 }
 
-/// Looks up a key in the state that the index reflects.
-pub type Documents<'a> = &'a dyn Fn(&[u8]) -> Option<DocumentRef<'a>>;
-
 /// What a shard provides to [`Index::execute`].
 pub struct Context<'a> {
     /// Documents in other slots are ignored.
     pub slots: &'a SlotSet,
     /// The merged statistics of all shards. `None` stands for those of `slots`.
     pub statistics: Option<&'a Statistics>,
-    pub documents: Documents<'a>,
+    /// Whether the coordinator accepts partial groups in place of the rows of an aggregation.
+    pub may_group: bool,
     pub checkpoint: Checkpoint<'a>,
     /// The approximate limit on the memory of the [`Part`].
     pub max_result_bytes: usize,
@@ -76,7 +76,7 @@ pub struct Context<'a> {
 pub(crate) struct Execution<'a> {
     pub slots: &'a SlotSet,
     pub statistics: Option<&'a Statistics>,
-    pub documents: Documents<'a>,
+    pub may_group: bool,
     pub work: Work<'a>,
 }
 
@@ -168,16 +168,12 @@ impl Index {
     /// # Errors
     /// Fails if the checkpoint does, or if the request exceeds a limit.
     pub fn execute(&self, request: &Request, context: Context<'_>) -> Result<Part> {
-        let Context { slots, statistics, documents, checkpoint, max_result_bytes } = context;
+        let Context { slots, statistics, may_group, checkpoint, max_result_bytes } = context;
         let work = Work::new(checkpoint, max_result_bytes);
-        // The closure shortens the lifetime of the documents to that of this call.
-        let documents: Documents<'_> = &|key| documents(key);
-        let execution = &mut Execution { slots, statistics, documents, work };
+        let execution = &mut Execution { slots, statistics, may_group, work };
         Ok(Part(match &request.operation {
             Operation::Search(search) => Content::Rows(search.execute(self, execution)?),
-            Operation::Aggregate(aggregate) => {
-                Content::Aggregate(aggregate.execute(self, execution)?)
-            }
+            Operation::Aggregate(aggregate) => aggregate.execute(self, execution)?,
             Operation::TagValues { field } => Content::Names(self.tag_values(*field, execution)?),
             Operation::Info => Content::Counters(Counters::of(self, slots, &mut execution.work)?),
             Operation::Keys => Content::Names(self.some_keys(execution)?),
@@ -185,27 +181,32 @@ impl Index {
     }
 
     fn tag_values(&self, field: usize, execution: &mut Execution<'_>) -> Result<Vec<Vec<u8>>> {
-        let Execution { slots, work, .. } = execution;
-        let visible = self.restrict(self.indexed().clone(), slots, work)?;
-        let (dictionary, mut tags) = (self.dictionary(field), Vec::new());
-        for (tag, term) in dictionary.with_prefix(b"") {
-            if !dictionary.postings(term).intersection(&visible, work)?.is_empty() {
-                work.reserve(tag.len() + size_of::<Vec<u8>>())?;
-                tags.push(tag.to_vec());
+        let (Execution { slots, work, .. }, mut tags) = (execution, BTreeSet::new());
+        for segment in self.segments() {
+            let (visible, dictionary) = (segment.visible(slots, work)?, &segment.tables.tags);
+            for term in dictionary.terms.with_prefix(&field_bytes(field)) {
+                let (tag, postings) =
+                    (tag_of(dictionary.terms.get(term)), dictionary.postings(term));
+                work.spend(100 + postings.cost_ns())?;
+                if postings.count(&visible.documents) > 0 && tags.insert(tag) {
+                    work.reserve(tag.len() + size_of::<Vec<u8>>())?;
+                }
             }
         }
-        Ok(tags)
+        Ok(tags.into_iter().map(Vec::from).collect())
     }
 
     fn some_keys(&self, execution: &mut Execution<'_>) -> Result<Vec<Vec<u8>>> {
-        let mut keys = Vec::new();
-        for document in self.indexed().iter().map(|id| self.document(id)) {
-            execution.work.spend(20)?;
-            if keys.len() == Kind::KEYS_PER_PART {
-                break;
-            } else if execution.slots.contains(document.slot) {
-                execution.work.reserve(document.key.len())?;
-                keys.push(document.key.to_vec());
+        let (Execution { slots, work, .. }, mut keys) = (execution, Vec::new());
+        for segment in self.segments() {
+            for id in segment
+                .visible(slots, work)?
+                .documents
+                .iter()
+                .take(Kind::KEYS_PER_PART - keys.len())
+            {
+                work.reserve(segment.key(id).len())?;
+                keys.push(segment.key(id).to_vec());
             }
         }
         Ok(keys)

@@ -7,6 +7,7 @@
 //! Source: <https://redis.io/docs/latest/develop/ai/search-and-query/advanced-concepts/escaping/>.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
 
 use frostem::{Algorithm, Stemmer};
 use quoris_resp::excerpt;
@@ -33,7 +34,7 @@ const SOFT_HYPHEN: char = '\u{ad}';
 const OTHER_LANGUAGES: &[(&str, Option<Algorithm>)] =
     &[("malay", Some(Algorithm::Indonesian)), ("tagalog", None)];
 
-/// A position among the stemmers, followed by [`OTHER_LANGUAGES`]. It is valid only within a process.
+/// A position among the stemmers, followed by [`OTHER_LANGUAGES`]. It is valid only within a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Language(pub u8);
 
@@ -202,17 +203,40 @@ pub(crate) fn fold_word(word: &[u8]) -> String {
     folded
 }
 
-/// Iterates over the folded words of a text.
-pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = String> {
-    let next = move || {
-        while !text.is_empty() {
-            match word_len(text) {
-                0 => text = &text[character_len(text)..],
-                len => return text.split_off(..len),
-            }
+/// Calls `visit` with each folded word of a text, which it gets in `buffer` and may change.
+#[inline]
+pub(crate) fn for_each_word<E>(
+    mut text: &[u8],
+    buffer: &mut Vec<u8>,
+    mut visit: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
+) -> Result<(), E> {
+    let is_letter = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+    let is_separator = |byte: &u8| byte.is_ascii() && *byte != b'\\' && !is_letter(byte);
+    while let Some(start) = text.iter().position(|byte| !is_separator(byte)) {
+        text = &text[start..];
+        buffer.clear();
+        let mut len = text.iter().take_while(|byte| is_letter(byte)).count();
+        // Most words are ASCII, and need neither decoding nor an allocation.
+        if text.get(len).is_none_or(is_separator) {
+            buffer.extend(text[..len].iter().map(u8::to_ascii_lowercase));
+        } else {
+            len = word_len(text);
+            buffer.extend_from_slice(fold_word(&unescape(&text[..len])).as_bytes());
         }
-        None
-    };
-    let words = std::iter::from_fn(next).map(|word| fold_word(&unescape(word)));
-    words.filter(|word| !word.is_empty())
+        text = &text[len.max(character_len(text))..];
+        if !buffer.is_empty() {
+            visit(buffer)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the folded words of a text.
+pub(crate) fn words(text: &[u8]) -> Vec<String> {
+    let mut words = Vec::new();
+    let Ok(()) = for_each_word::<Infallible>(text, &mut Vec::new(), |word| {
+        words.push(String::from_utf8(word.clone()).expect("a folded word is UTF-8"));
+        Ok(())
+    });
+    words
 }

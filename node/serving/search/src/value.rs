@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quoris_engine::meter::{BYTES_PER_STEP, Meter};
 use quoris_engine::types::Element;
 use quoris_engine::types::json::{JsonPath, JsonShape, JsonValue};
-use quoris_engine::{CommandError, DocumentContent, DocumentRef};
+use quoris_engine::{CommandError, DocumentRef};
 use quoris_resp::{excerpt, format_double};
 
 use crate::codec::{Decoder, Encoder};
@@ -40,8 +40,8 @@ impl Source {
 
     pub fn find<'d>(&self, document: DocumentRef<'d>, meter: &DocumentMeter) -> Result<Found<'d>> {
         let DocumentMeter { meter, counted } = meter;
-        Ok(match (document.content, &self.path) {
-            (DocumentContent::Hash(fields), _) => {
+        Ok(match (document, &self.path) {
+            (DocumentRef::Hash(fields), _) => {
                 let Some(value) = fields.get(&self.identifier).map(Element::to_cow) else {
                     return Ok(Found::Matches(Vec::new()));
                 };
@@ -53,8 +53,8 @@ impl Source {
                 meter.spend(value.len() / BYTES_PER_STEP).map_err(CommandError::from)?;
                 Found::Field(value)
             }
-            (DocumentContent::Json(root), Some(path)) => Found::Matches(path.select(root, meter)?),
-            (DocumentContent::Json(_), None) => Found::Matches(Vec::new()),
+            (DocumentRef::Json(root), Some(path)) => Found::Matches(path.select(root, meter)?),
+            (DocumentRef::Json(_), None) => Found::Matches(Vec::new()),
         })
     }
 
@@ -125,6 +125,10 @@ impl<'d> Found<'d> {
         if let Found::Matches(matches) = self { matches } else { &[] }
     }
 
+    pub fn is_missing(&self) -> bool {
+        matches!(self, Found::Matches(matches) if matches.is_empty())
+    }
+
     pub fn text_bytes(&self) -> usize {
         match self {
             Found::Field(value) => value.len(),
@@ -143,7 +147,7 @@ pub(crate) struct DocumentMeter {
 impl DocumentMeter {
     pub fn new(document: DocumentRef<'_>) -> Self {
         let meter = Meter::for_document();
-        if let DocumentContent::Json(root) = document.content {
+        if let DocumentRef::Json(root) = document {
             meter.add_input(root.text_len());
         }
         DocumentMeter { meter, counted: RefCell::default() }

@@ -1,8 +1,7 @@
-//! The time and the memory of one request on a shard.
+//! The time and the memory of one job: a request on a shard, an update or a task.
 
 use quoris_engine::DocumentRef;
 use quoris_engine::meter::STEP_NS;
-use roaring::RoaringBitmap;
 
 use crate::error::{Error, Interrupted, Result};
 use crate::value::DocumentMeter;
@@ -10,14 +9,17 @@ use crate::value::DocumentMeter;
 /// The estimated work between two checkpoints.
 const INTERVAL_NS: usize = 50_000;
 /// The time to find an attribute, in addition to what the meter counts.
-const LOOKUP_NS: usize = 300;
+const LOOKUP_NS: usize = 150;
 
-/// Called regularly during a request. The caller may yield there, or stop the request.
-pub type Checkpoint<'a> = &'a mut dyn FnMut() -> Result<(), Interrupted>;
+/// Called regularly during a job, and before each large piece of it. The argument estimates the
+/// nanoseconds from the start of the job to the end of that piece. The caller may stop the job.
+pub type Checkpoint<'a> = &'a mut dyn FnMut(usize) -> Result<(), Interrupted>;
 
 /// Calls the checkpoint as work accumulates, and limits the memory of results.
 pub(crate) struct Work<'a> {
     checkpoint: Checkpoint<'a>,
+    /// Up to the last checkpoint, and since then.
+    reported_ns: usize,
     spent_ns: usize,
     bytes_left: usize,
     /// Present if the work is part of indexing a document.
@@ -26,7 +28,7 @@ pub(crate) struct Work<'a> {
 
 impl<'a> Work<'a> {
     pub fn new(checkpoint: Checkpoint<'a>, max_result_bytes: usize) -> Self {
-        Work { checkpoint, spent_ns: 0, bytes_left: max_result_bytes, meter: None }
+        Work { checkpoint, reported_ns: 0, spent_ns: 0, bytes_left: max_result_bytes, meter: None }
     }
 
     /// Makes all work draw on the meter of one document.
@@ -53,24 +55,38 @@ impl<'a> Work<'a> {
     #[inline]
     pub fn spend(&mut self, estimate_ns: usize) -> Result {
         self.spent_ns += estimate_ns;
-        if self.spent_ns >= INTERVAL_NS {
-            let steps = std::mem::take(&mut self.spent_ns) / STEP_NS;
-            self.meter.map_or(Ok(()), |meter| meter.spend(steps))?;
-            (self.checkpoint)().map_err(|Interrupted| Error::Interrupted)?;
-        }
-        Ok(())
+        if self.spent_ns >= INTERVAL_NS { self.report(0) } else { Ok(()) }
     }
 
-    /// Accounts for a set operation on a bitmap.
-    pub fn spend_on(&mut self, bitmap: &RoaringBitmap) -> Result {
-        let dense_ns = bitmap.max().unwrap_or(0) as usize / 8;
-        self.spend(200 + dense_ns.min(2 * bitmap.len() as usize))
+    /// Announces work that is spent later, so that a job which is too long for its thread stops
+    /// before it has wasted that time.
+    #[inline]
+    pub fn expect(&mut self, estimate_ns: usize) -> Result {
+        if estimate_ns >= INTERVAL_NS { self.report(estimate_ns) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn report(&mut self, expected_ns: usize) -> Result {
+        let spent_ns = std::mem::take(&mut self.spent_ns);
+        self.reported_ns += spent_ns;
+        self.meter.map_or(Ok(()), |meter| meter.spend(spent_ns / STEP_NS))?;
+        (self.checkpoint)(self.reported_ns.saturating_add(expected_ns))
+            .map_err(|Interrupted| Error::Interrupted)
     }
 
     /// Accounts for copying `bytes` into the result.
+    #[inline]
     pub fn reserve(&mut self, bytes: usize) -> Result {
-        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(Error::TooLarge)?;
-        self.spend(bytes / 2)
+        self.hold(bytes)?;
+        self.spend(bytes / 4)
+    }
+
+    /// Like [`Work::reserve`], for memory that is already filled.
+    #[inline]
+    pub fn hold(&mut self, bytes: usize) -> Result {
+        let Some(left) = self.bytes_left.checked_sub(bytes) else { return Err(Error::TooLarge) };
+        self.bytes_left = left;
+        Ok(())
     }
 
     /// Runs `task`, and then releases what it has reserved.

@@ -222,6 +222,9 @@ pub enum NoRoom {
     BatchFull,
     /// The writes in flight, or those kept for a full sync, take too much memory.
     Backlog,
+    /// A search index is behind the writes. Only those for which [`Writes::waits_for_index`] holds
+    /// must wait.
+    IndexBacklog,
 }
 
 /// Whether a write fits into memory.
@@ -243,6 +246,9 @@ pub trait Writes<C> {
     /// # Errors
     /// Returns why the client must wait before it submits another command.
     fn make_room(&self, has_joined: bool) -> Result<(), NoRoom>;
+
+    /// Whether a request names a key of a search index that is behind the writes.
+    fn waits_for_index(&self, request: &Request<'_>) -> bool;
 
     /// Decides about a write for which [`CommandInfo::needs_admission`] holds, and reserves its
     /// memory. With `is_overdue`, it is admitted or rejected instead of waiting.

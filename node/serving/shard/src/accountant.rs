@@ -6,7 +6,7 @@
 //! | data | The engine, on every write, and the search indexes | [Eviction](crate::eviction), or `-OOM` |
 //! | clients | The gateway and the session table | Requests wait, then the largest clients are closed |
 //! | replication | The log and the backlog for Redis replicas | Writers wait; a follower gets a snapshot |
-//! | background | The snapshot or digest in progress, and the undo log | It starts again without copy-on-write; writes become irreversible |
+//! | background | The snapshot or digest in progress, the undo log, and the upkeep of the indexes | It starts again without copy-on-write; writes become irreversible |
 //!
 //! `maxmemory` applies to the data alone. Memory that no class claims is *overhead*. Only
 //! fragmentation and overhead that has lasted reduce the room for data, so a buffer that this module
@@ -82,6 +82,7 @@ pub(crate) struct Accountant {
     /// The free memory that is left out of the headroom for the largest [`Sizes::piece`].
     piece_reserve: Cell<u64>,
     index_bytes: Cell<u64>,
+    transient_index_bytes: Cell<usize>,
     data_bytes_max: Cell<u64>,
     /// The size of the buffers at the last sample.
     buffer_bytes: Cell<u64>,
@@ -120,6 +121,7 @@ impl Accountant {
             base_overhead: Cell::default(),
             piece_reserve: Cell::default(),
             index_bytes: Cell::default(),
+            transient_index_bytes: Cell::new(0),
             data_bytes_max: Cell::new(u64::MAX),
             buffer_bytes: Cell::default(),
             overhead_samples: RefCell::default(),
@@ -347,7 +349,9 @@ impl Accountant {
         self.engine_sizes.get()
     }
 
-    pub(crate) fn set_index_bytes(&self, bytes: u64) {
+    /// `transient_bytes` is the memory of the indexes that evicting a key would not free.
+    pub(crate) fn set_index_bytes(&self, bytes: u64, transient_bytes: usize) {
+        self.transient_index_bytes.set(transient_bytes);
         self.note_allocation(self.index_bytes.replace(bytes).abs_diff(bytes) as usize);
     }
 
@@ -364,6 +368,7 @@ impl Accountant {
     /// The usage of the classes other than the data.
     pub(crate) fn buffers(&self) -> BufferUsage {
         let mut usage = self.host.get().buffers();
+        usage.background_bytes += self.transient_index_bytes.get();
         if let Ok(engine) = self.engine.try_metadata() {
             usage.background_bytes += engine.pre_image_bytes() + engine.undo_bytes();
             usage.client_bytes += engine.sessions().stored_bytes();

@@ -49,6 +49,9 @@ pub(crate) trait Clients {
     /// here.
     fn on_slots_migrated(&self, slots: &SlotSet);
 
+    /// Has the writers that wait for room in a batch ask again.
+    fn resume_writers(&self);
+
     /// Proposes the open batch immediately.
     fn close_batch(&self);
 

@@ -62,7 +62,15 @@ impl LazyFree {
         if values.is_empty() {
             return;
         }
-        let job = FreeJob { count: values.len() as u64, values: Box::new(values) };
+        self.enqueue(FreeJob { count: values.len() as u64, values: Box::new(values) });
+    }
+
+    /// Like [`LazyFree::free`], for something that is no value of a key, and is not counted.
+    pub(crate) fn release(&self, memory: impl Send + 'static) {
+        self.enqueue(FreeJob { count: 0, values: Box::new(memory) });
+    }
+
+    fn enqueue(&self, job: FreeJob) {
         self.counts.pending.fetch_add(job.count, Relaxed);
         let Some(queue) = &self.queue else { return self.counts.free(job) };
         if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) = queue.try_send(job)

@@ -86,7 +86,7 @@ pub use self::host::{BufferUsage, Host, MemoryLimit, ShardOptions};
 pub use self::import::{
     DataError, ImportError, RedisFiles, ReplicationImporter, bytes_on_disk, import_redis_data,
 };
-pub use self::indexes::{CrashedIndexes, IndexState, IndexStats};
+pub use self::indexes::{CrashedIndexes, IndexParts, IndexState, IndexStats, Workers};
 pub use self::lazy_free::LazyFree;
 pub use self::loading::{Loading, LoadingStatus};
 pub use self::migration::SlotRecoveryError;

@@ -1,7 +1,7 @@
 //! Access to the inside of a shard for tests and the simulation, which check invariants and inject
 //! corruption. `tests/tests/architecture.rs` keeps other code from using it.
 
-use std::cell::Ref;
+use std::sync::Arc;
 
 use quoris_search::Index;
 
@@ -12,8 +12,8 @@ pub fn engine(shard: &Shard) -> &EngineCell {
     &shard.engine
 }
 
-/// Borrows a search index as it is, without draining its backlog.
-pub fn index(shard: &Shard, db: u16, id: u64) -> Option<Ref<'_, Index>> {
+/// Returns a search index as it is, without draining its backlog.
+pub fn index(shard: &Shard, db: u16, id: u64) -> Option<Arc<Index>> {
     shard.indexes.index(db, id)
 }
 

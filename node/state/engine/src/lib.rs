@@ -65,7 +65,7 @@ mod work;
 /// The Redis version that the server reports. Clients use it for feature detection.
 pub const REDIS_VERSION: &str = "8.8.0";
 
-pub use apply::documents::{DocumentContent, DocumentRef};
+pub use apply::documents::{DocumentRef, SharedDocument};
 pub use apply::engine::{Engine, EntryApplier, KeyState, ReadParams, Seeds, Stamp, SuspendedEntry};
 pub use apply::eviction::{EvictionOrder, EvictionPolicy, Victims};
 pub use apply::expiry::{Expired, ExpiryCursor};

@@ -14,8 +14,6 @@ use tokio::sync::Notify;
 pub enum Work {
     /// Commands that another leader would not have to run.
     Read = 1,
-    /// The update of a search index, which every replica repeats.
-    Indexing,
     /// Writes that are executed before they are proposed.
     UncommittedWrite,
     /// An entry that every replica must apply.
@@ -81,7 +79,7 @@ impl Activity {
 
     pub fn work(&self) -> Option<Work> {
         let work = self.work.load(Relaxed);
-        let kinds = [Work::Read, Work::Indexing, Work::UncommittedWrite, Work::CommittedEntry];
+        let kinds = [Work::Read, Work::UncommittedWrite, Work::CommittedEntry];
         kinds.into_iter().find(|it| *it as u8 == work)
     }
 

@@ -104,7 +104,6 @@ impl Execution {
                 format!("entry {} ({})", position.index, command_names(payload))
             }
             None if self.work == Work::Read => "a read".to_owned(),
-            None if self.work == Work::Indexing => "the indexing of a key".to_owned(),
             None => "an uncommitted write".to_owned(),
         })
     }

@@ -265,8 +265,8 @@ impl<'a> Runner<'a> {
         }
         let indexes =
             if IS_DIRECT { None } else { self.indexes_to_drop(entry, &parsed.args(input))? };
-        self.prepare_to_join_batch(output)?;
         let request = parsed.request(input, entry.command_index, self.session.options.db.get());
+        self.prepare_to_join_batch(output, || self.gateway.service.waits_for_index(&request))?;
         let may_block = !IS_DIRECT && entry.may_block(&request.args);
         if writes && may_block && self.session.pipeline.may_have_left() {
             return Ok(self.reject_abandoned_pop(entry, output));
@@ -381,15 +381,21 @@ impl<'a> Runner<'a> {
     /// Proposes the open batch if it is full. Fails if the connection must wait before its next
     /// command can join.
     #[inline]
-    pub(super) fn prepare_to_join_batch(&self, output: &[u8]) -> Checked {
+    pub(super) fn prepare_to_join_batch(
+        &self,
+        output: &[u8],
+        waits_for_index: impl FnOnce() -> bool,
+    ) -> Checked {
         if !self.has_joined_batch && !output.is_empty() && self.session.proxy().is_some() {
             // These replies are not in the log, so the request must end before anything is.
             return Err(Refusal::Wait(ConnectionState::Ready));
         }
-        self.gateway.service.make_room(self.has_joined_batch).map_err(|reason| match reason {
-            NoRoom::BatchFull => Refusal::AFTER_BATCH,
-            NoRoom::Backlog => Refusal::until(&BACKLOG),
-        })
+        match self.gateway.service.make_room(self.has_joined_batch) {
+            Ok(()) => Ok(()),
+            Err(NoRoom::BatchFull) => Err(Refusal::AFTER_BATCH),
+            Err(NoRoom::IndexBacklog) if !waits_for_index() => Ok(()),
+            Err(NoRoom::Backlog | NoRoom::IndexBacklog) => Err(Refusal::until(&BACKLOG)),
+        }
     }
 
     /// Discards the cached [`LeaderState`] after a command that may have changed it.

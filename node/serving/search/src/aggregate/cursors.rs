@@ -82,15 +82,13 @@ impl Cursors {
     /// would take more than `bytes_max`.
     pub fn reply(
         &mut self,
-        mut result: Aggregation,
+        result: Aggregation,
         access: CursorAccess<'_>,
         bytes_max: usize,
         out: &mut Writer<'_>,
     ) -> Result {
-        let Some(options) = result.cursor else {
-            result.write(usize::MAX, out);
-            return Ok(());
-        };
+        let Some(result) = result.write_unless_cursor(out) else { return Ok(()) };
+        let options = result.cursor.expect("it has not been written");
         self.expire(access.now_ms);
         let of_index = self.open.values().filter(|cursor| cursor.index == access.index).count();
         if result.len() > options.count {

@@ -3,7 +3,7 @@
 use quoris_engine::DocumentRef;
 
 use super::expression::{Expression, Scope};
-use super::input::{Input, Match};
+use super::input::Input;
 use super::value::Value;
 use crate::definition::Definition;
 use crate::error::{Error, Result, invalid};
@@ -38,10 +38,13 @@ impl IndexFilter {
         document: DocumentRef<'_>,
         meter: &DocumentMeter,
     ) -> Result<bool> {
-        let mut checkpoint = || Ok(());
+        let mut checkpoint = |_| Ok(());
         let work = &mut Work::new(&mut checkpoint, BYTES_MAX).with_meter(meter);
-        let found = Match { key, document, score: 0.0, distances: &[], terms: &[] };
-        let row = super::read_row(self.inputs.iter().map(Some), &found, work);
+        let read = |input: &Input| {
+            let value = input.read_document(key, document, work)?;
+            work.reserve(value.memory_bytes()).map(|()| value)
+        };
+        let row: Result<Vec<_>> = self.inputs.iter().map(read).collect();
         let result = row.and_then(|row| self.expression.evaluate(&row, work));
         if matches!(result, Err(Error::TooLarge)) || meter.spend(0).is_err() {
             return Err(invalid!("The values are too large for the FILTER of the index"));

@@ -1,177 +1,197 @@
-//! `GROUPBY` and its reducers.
+//! `GROUPBY`. A shard forms partial groups from its rows, and the coordinator merges them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::pipeline::{Row, sort};
-use super::value::{self, SortKey, Value};
-use crate::error::Result;
+use super::pipeline::{Rows, sort};
+use super::reducers::{Reducer, State};
+use super::value::{self, Value};
+use crate::codec::{Decoder, Encoder};
+use crate::error::{Error, Result};
 use crate::work::Work;
 
-/// Computes one property of a group. The first field of a variant is the column that it reads.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Reducer {
-    Count,
-    /// Also answers `COUNT_DISTINCTISH`, exactly.
-    CountDistinct(usize),
-    Sum(usize),
-    Min(usize),
-    Max(usize),
-    Average(usize),
-    StandardDeviation(usize),
-    Quantile(usize, f64),
-    ToList(usize),
-    FirstValue(usize, Option<SortKey>),
-    RandomSample(usize, usize),
+const GROUP_BYTES: usize = 160;
+
+#[derive(Clone, Debug)]
+pub(super) struct Grouping {
+    /// The columns whose values make a group.
+    pub keys: Vec<usize>,
+    pub reducers: Vec<Reducer>,
+    /// The width of the resulting rows.
+    pub width: usize,
 }
 
-/// Returns a row for each group, in the order of their first rows. It has the values of `keys`,
-/// followed by the results of `reducers`. A row with a list belongs to the group of each element.
-pub(super) fn group(
-    rows: &[Row],
-    keys: &[usize],
-    reducers: &[Reducer],
-    work: &mut Work<'_>,
-) -> Result<Vec<Row>> {
-    const GROUP_BYTES: usize = 160;
-    let mut positions = BTreeMap::new();
-    let mut groups: Vec<(Vec<Value>, Vec<&[Value]>)> = Vec::new();
-    for row in rows {
+/// Each has its memory reserved.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Groups {
+    /// The position in `groups` for the values of the keys.
+    positions: BTreeMap<Vec<Value>, usize>,
+    groups: Vec<Group>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Group {
+    /// The least [origin](super::reducers) of its rows, and its number among the groups of that row.
+    first: (Vec<u8>, u64),
+    states: Vec<State>,
+}
+
+impl Groups {
+    pub(super) fn add_row(
+        &mut self,
+        grouping: &Grouping,
+        row: &[Value],
+        origin: &[u8],
+        work: &mut Work<'_>,
+    ) -> Result {
+        let mut positions = Vec::new();
+        self.locate(grouping, row, origin, &mut positions, work)?;
+        work.release(size_of_val(&*positions));
+        positions
+            .into_iter()
+            .try_for_each(|position| self.add_to(position, grouping, row, origin, work))
+    }
+
+    /// Appends the positions of a row's groups, and reserves their memory. A row with a list belongs
+    /// to the group of each element.
+    pub(super) fn locate(
+        &mut self,
+        grouping: &Grouping,
+        row: &[Value],
+        origin: &[u8],
+        positions: &mut Vec<usize>,
+        work: &mut Work<'_>,
+    ) -> Result {
         let choices = |&column: &usize| match row[column].elements() {
             [] | [Value::Missing] => &[Value::Null],
             elements => elements,
         };
-        let choices: Vec<&[Value]> = keys.iter().map(choices).collect();
-        let count = choices.iter().fold(1, |count, list| list.len().saturating_mul(count));
-        work.reserve(count.saturating_mul(size_of::<&[Value]>()))?;
-        for mut combination in 0..count {
-            let choose = |list: &&[Value]| {
-                let value = list[combination % list.len()].clone();
-                combination /= list.len();
+        let count = grouping
+            .keys
+            .iter()
+            .map(choices)
+            .fold(1, |count, list| list.len().saturating_mul(count));
+        work.hold(count.saturating_mul(size_of::<usize>()))?;
+        for combination in 0..count {
+            let mut rest = combination;
+            let choose = |list: &[Value]| {
+                let value = list[rest % list.len()].clone();
+                rest /= list.len();
                 value
             };
-            let key: Vec<Value> = choices.iter().map(choose).collect();
-            let key_bytes = value::memory_bytes(&key);
-            work.spend(key_bytes)?;
-            let position = *positions.entry(key.clone()).or_insert(groups.len());
-            if position == groups.len() {
-                work.reserve(GROUP_BYTES + key_bytes)?;
-                groups.push((key, Vec::new()));
-            }
-            groups[position].1.push(row);
+            let key = grouping.keys.iter().map(choices).map(choose).collect();
+            positions.push(self.position(grouping, key, (origin, combination as u64), work)?);
         }
+        Ok(())
     }
-    let reduce = |(mut values, members): (Vec<Value>, Vec<&[Value]>)| {
-        for reducer in reducers {
-            let value = work.temporarily(|work| reducer.reduce(&members, work))?;
-            work.reserve(value.memory_bytes())?;
-            values.push(value);
-        }
-        Ok(values)
-    };
-    groups.into_iter().map(reduce).collect()
-}
 
-impl Reducer {
-    /// `rows` is not empty. The numeric reducers ignore values that are not numbers.
-    fn reduce(self, rows: &[&[Value]], work: &mut Work<'_>) -> Result<Value> {
-        let mean = |numbers: &[f64]| numbers.iter().sum::<f64>() / numbers.len().max(1) as f64;
-        Ok(Value::Number(match self {
-            Self::Count => rows.len() as f64,
-            Self::CountDistinct(column) => distinct(rows, column, work)?.len() as f64,
-            Self::Sum(column) => numbers(rows, column, work)?.iter().sum(),
-            Self::Min(column) => {
-                numbers(rows, column, work)?.into_iter().fold(f64::INFINITY, f64::min)
+    /// Finds or creates a group, and notes that it has a row at `first`.
+    fn position(
+        &mut self,
+        grouping: &Grouping,
+        key: Vec<Value>,
+        first: (&[u8], u64),
+        work: &mut Work<'_>,
+    ) -> Result<usize> {
+        let key_bytes = value::memory_bytes(&key);
+        work.spend(100 + key_bytes)?;
+        let position = *self.positions.entry(key).or_insert(self.groups.len());
+        match self.groups.get_mut(position) {
+            Some(group) if first < (&group.first.0, group.first.1) => {
+                group.first = (first.0.to_vec(), first.1)
             }
-            Self::Max(column) => {
-                numbers(rows, column, work)?.into_iter().fold(f64::NEG_INFINITY, f64::max)
+            Some(_) => {}
+            None => {
+                work.reserve(
+                    GROUP_BYTES
+                        + key_bytes
+                        + first.0.len()
+                        + grouping.reducers.len() * size_of::<State>(),
+                )?;
+                let states = grouping.reducers.iter().map(|reducer| reducer.start()).collect();
+                self.groups.push(Group { first: (first.0.to_vec(), first.1), states });
             }
-            Self::Average(column) => mean(&numbers(rows, column, work)?),
-            Self::StandardDeviation(column) => {
-                let numbers = numbers(rows, column, work)?;
-                let mean = mean(&numbers);
-                let squares: f64 = numbers.iter().map(|x| (x - mean) * (x - mean)).sum();
-                (squares / (numbers.len().max(2) - 1) as f64).sqrt()
-            }
-            Self::Quantile(column, quantile) => {
-                // The nearest-rank method.
-                let numbers = numbers(rows, column, work)?;
-                let rank = ((quantile * numbers.len() as f64).ceil() as usize).max(1);
-                let sorted = sort(numbers, &f64::total_cmp, &|_| 5, work)?;
-                sorted.get(rank - 1).copied().unwrap_or(f64::NAN)
-            }
-            Self::ToList(column) => {
-                return Ok(Value::List(
-                    distinct(rows, column, work)?.into_iter().cloned().collect(),
-                ));
-            }
-            Self::FirstValue(column, order) => return first_value(rows, column, order, work),
-            Self::RandomSample(column, size) => return sample(rows, column, size, work),
-        }))
+        }
+        Ok(position)
     }
-}
 
-/// Visits the values of a column that are not null, and the elements of those that are lists. What
-/// a visitor collects is smaller than the rows, and needs no reservation.
-fn visit<'a>(
-    rows: &[&'a [Value]],
-    column: usize,
-    work: &mut Work<'_>,
-    mut visitor: impl FnMut(&'a Value),
-) -> Result<()> {
-    for value in rows.iter().flat_map(|row| row[column].elements()) {
-        work.spend(value.memory_bytes())?;
-        if value.exists() {
-            visitor(value);
-        }
+    /// Adds a row to a group that [`Groups::locate`] has found. Only the columns of the reducers are read.
+    #[inline]
+    pub(super) fn add_to(
+        &mut self,
+        position: usize,
+        grouping: &Grouping,
+        row: &[Value],
+        origin: &[u8],
+        work: &mut Work<'_>,
+    ) -> Result {
+        work.spend(8 + 2 * grouping.reducers.len())?;
+        let mut states = grouping.reducers.iter().zip(&mut self.groups[position].states);
+        states.try_for_each(|(reducer, state)| reducer.add(state, row, origin, work))
     }
-    Ok(())
-}
 
-fn numbers(rows: &[&[Value]], column: usize, work: &mut Work<'_>) -> Result<Vec<f64>> {
-    let mut numbers = Vec::new();
-    visit(rows, column, work, |value| numbers.extend(value.to_number()))?;
-    Ok(numbers)
-}
-
-fn distinct<'a>(
-    rows: &[&'a [Value]],
-    column: usize,
-    work: &mut Work<'_>,
-) -> Result<BTreeSet<&'a Value>> {
-    let mut values = BTreeSet::new();
-    visit(rows, column, work, |value| _ = values.insert(value))?;
-    Ok(values)
-}
-
-fn first_value(
-    rows: &[&[Value]],
-    column: usize,
-    order: Option<SortKey>,
-    work: &mut Work<'_>,
-) -> Result<Value> {
-    let mut first = rows[0];
-    if let Some(order) = order {
-        for row in rows {
-            work.spend(row[order.column].memory_bytes())?;
-            if order.compare(row, first).is_lt() {
-                first = row;
+    pub(super) fn merge(
+        &mut self,
+        grouping: &Grouping,
+        other: Groups,
+        work: &mut Work<'_>,
+    ) -> Result {
+        for (key, Group { first, states }) in other.into_groups() {
+            if key.len() != grouping.keys.len() || states.len() != grouping.reducers.len() {
+                return Err(Error::Malformed);
+            }
+            let position = self.position(grouping, key, (&first.0, first.1), work)?;
+            for ((reducer, state), other) in
+                grouping.reducers.iter().zip(&mut self.groups[position].states).zip(states)
+            {
+                reducer.merge(state, other, work)?;
             }
         }
+        Ok(())
     }
-    Ok(if first[column].exists() { first[column].clone() } else { Value::Null })
-}
 
-/// Reservoir sampling. The generator has a fixed seed, so equal groups have equal samples.
-fn sample(rows: &[&[Value]], column: usize, size: usize, work: &mut Work<'_>) -> Result<Value> {
-    let mut random = fastrand::Rng::with_seed(rows.len() as u64);
-    let (mut sample, mut seen) = (Vec::new(), 0);
-    visit(rows, column, work, |value| {
-        seen += 1;
-        if sample.len() < size {
-            sample.push(value.clone());
-        } else if let Some(replaced) = sample.get_mut(random.usize(..seen)) {
-            *replaced = value.clone();
+    fn into_groups(mut self) -> impl Iterator<Item = (Vec<Value>, Group)> {
+        self.positions
+            .into_iter()
+            .map(move |(key, position)| (key, std::mem::take(&mut self.groups[position])))
+    }
+
+    /// Returns a row for each group, in the order of their first rows. It has the values of the keys,
+    /// followed by the results of the reducers.
+    pub(super) fn into_rows(self, grouping: &Grouping, work: &mut Work<'_>) -> Result<Rows> {
+        let by_first = |left: &(_, Group), right: &(_, Group)| left.1.first.cmp(&right.1.first);
+        let mut rows = Vec::new();
+        for (mut row, group) in sort(self.into_groups().collect(), &by_first, &|_| 20, work)? {
+            work.spend(100 * (1 + grouping.reducers.len()))?;
+            for (reducer, state) in grouping.reducers.iter().zip(group.states) {
+                row.push(reducer.finish(state, work)?);
+            }
+            work.hold((grouping.width - row.len()) * size_of::<Value>())?;
+            row.resize(grouping.width, Value::Missing);
+            rows.push(row);
         }
-    })?;
-    Ok(Value::List(sample.into()))
+        Ok(Rows { total: rows.len(), rows })
+    }
+
+    pub fn encode(&self, out: &mut Encoder) {
+        out.list(&self.positions, |out, (key, position)| {
+            let Group { first, states } = &self.groups[*position];
+            out.list(key, |out, value| value.encode(out));
+            out.bytes(&first.0);
+            out.integer(first.1);
+            out.list(states, |out, state| state.encode(out));
+        });
+    }
+
+    pub fn decode(input: &mut Decoder<'_>) -> Result<Self> {
+        let mut groups = Vec::new();
+        let positions = input.list(|input| {
+            let key = input.list(|input| Value::decode(input, true))?;
+            groups.push(Group {
+                first: (input.bytes()?, input.integer()?),
+                states: input.list(State::decode)?,
+            });
+            Ok((key, groups.len() - 1))
+        })?;
+        Ok(Groups { positions, groups })
+    }
 }

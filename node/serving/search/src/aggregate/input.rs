@@ -1,7 +1,7 @@
 //! The properties that come from a document or from its match with the query.
 
+use quoris_engine::DocumentRef;
 use quoris_engine::types::json::{JsonShape, JsonValue};
-use quoris_engine::{DocumentContent, DocumentRef};
 use quoris_resp::parse_double;
 
 use super::value::Value;
@@ -10,19 +10,6 @@ use crate::error::Result;
 use crate::text::fold;
 use crate::value::{Source, text_of};
 use crate::work::Work;
-
-/// A document that matches the query.
-#[derive(Clone, Copy)]
-pub(super) struct Match<'a> {
-    pub key: &'a [u8],
-    pub document: DocumentRef<'a>,
-    /// Needed only if [`Plan::needs_scores`](super::Plan::needs_scores).
-    pub score: f64,
-    /// In the order of the vector clauses of the query.
-    pub distances: &'a [Option<f64>],
-    /// Needed only if [`Plan::needs_terms`](super::Plan::needs_terms).
-    pub terms: &'a [&'a [u8]],
-}
 
 #[derive(Clone, Debug)]
 pub(super) enum Input {
@@ -110,17 +97,19 @@ impl Input {
         }
     }
 
-    /// The caller reserves the memory of the result.
-    pub(super) fn read(&self, found: &Match<'_>, work: &mut Work<'_>) -> Result<Value> {
+    /// Reads an input that does not depend on the query. The caller reserves the memory of the result.
+    pub(super) fn read_document(
+        &self,
+        key: &[u8],
+        document: DocumentRef<'_>,
+        work: &mut Work<'_>,
+    ) -> Result<Value> {
         work.temporarily(|work| match self {
-            Self::Key => Ok(Value::text(found.key)),
-            Self::Score => Ok(Value::Number(found.score)),
-            Self::Distance(at) => Ok(found.distances[*at].map_or(Value::Missing, Value::Number)),
-            Self::Terms => Ok(Value::List(found.terms.iter().map(Value::text).collect())),
-            Self::Attribute(source, conversion) => conversion.read(source, found.document, work),
-            Self::Values(source, conversion) => conversion.read_all(source, found.document, work),
-            Self::Absent => Ok(Value::Missing),
-            Self::AllFields { dialect } => all_fields(found.document, *dialect, work),
+            Self::Key => Ok(Value::text(key)),
+            Self::Attribute(source, conversion) => conversion.read(source, document, work),
+            Self::Values(source, conversion) => conversion.read_all(source, document, work),
+            Self::Absent | Self::Score | Self::Distance(_) | Self::Terms => Ok(Value::Missing),
+            Self::AllFields { dialect } => all_fields(document, *dialect, work),
         })
     }
 }
@@ -182,7 +171,7 @@ impl Conversion {
 
 fn all_fields(document: DocumentRef<'_>, dialect: u8, work: &mut Work<'_>) -> Result<Value> {
     let mut values = Vec::new();
-    if let DocumentContent::Hash(fields) = document.content {
+    if let DocumentRef::Hash(fields) = document {
         for (name, value) in fields.iter() {
             for bytes in [name.to_cow(), value.to_cow()] {
                 work.reserve(size_of::<Value>() + bytes.len())?;

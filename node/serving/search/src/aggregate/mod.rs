@@ -1,9 +1,10 @@
 //! `FT.AGGREGATE`: turns the documents that match a query into rows, and transforms the rows.
 //!
-//! A [`Plan`] divides the work. Each shard reads the properties that the steps or the reply need,
-//! runs the leading `APPLY` and `FILTER` steps, and drops the rows that a following `SORTBY` or
-//! `LIMIT` would drop. The coordinator orders the rows of all shards by key, or by distance for
-//! `KNN`, and runs the other steps. Results and their order thus do not depend on the sharding.
+//! A [`Plan`] divides the work. Each shard reads the properties that the steps or the reply need, and
+//! runs the leading `APPLY` and `FILTER` steps. It then forms partial [groups](group) for a following
+//! `GROUPBY`, or drops the rows that a following `SORTBY` or `LIMIT` would drop. The coordinator merges
+//! the groups, or orders the rows by key or for `KNN` by distance, and runs the other steps. Results and
+//! their order thus do not depend on the sharding.
 //!
 //! Source: <https://redis.io/docs/latest/develop/ai/search-and-query/advanced-concepts/aggregations/>.
 
@@ -18,6 +19,9 @@ mod input;
 mod output;
 mod pipeline;
 mod plan;
+mod reader;
+mod reducers;
+mod sum;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -25,11 +29,13 @@ mod value;
 use self::clauses::Clauses;
 pub use self::cursors::{CursorAccess, Cursors};
 pub(crate) use self::filter::IndexFilter;
-use self::input::{Input, Match};
+use self::group::Grouping;
+pub(crate) use self::group::Groups;
 pub use self::output::Aggregation;
 pub(crate) use self::pipeline::Rows;
-use self::pipeline::{Row, row_bytes};
+use self::pipeline::row_bytes;
 use self::plan::Plan;
+use self::reader::RowReader;
 use self::value::Value;
 use crate::arguments::Arguments;
 use crate::codec::{Decoder, Encoder};
@@ -38,7 +44,7 @@ use crate::error::{Error, Result};
 use crate::index::Index;
 use crate::part::{Content, Part};
 use crate::request::{Execution, Operation, PARSED_BYTES_PER_BYTE, Request};
-use crate::select::{Options, Selection, Terms};
+use crate::select::{Options, Selection};
 use crate::work::{Checkpoint, Work};
 
 #[derive(Debug)]
@@ -72,42 +78,83 @@ impl Aggregate {
         self.selection.query.memory_bytes + PARSED_BYTES_PER_BYTE * self.step_bytes
     }
 
-    /// Computes the rows of one shard.
-    pub fn execute<'a>(&'a self, index: &'a Index, execution: &mut Execution<'a>) -> Result<Rows> {
-        let Self { selection, plan, .. } = self;
-        let mut matches = selection.run(index, execution)?;
-        let Execution { documents, work, .. } = execution;
-        let terms =
-            plan.needs_terms().then(|| Terms::expand(index, selection, work)).transpose()?;
-        let mut rows = Rows::default();
-        'documents: for id in std::mem::take(&mut matches.ids) {
-            work.spend(200)?;
-            let key = &index.document(id).key;
-            let Some(document) = documents(key) else { continue };
-            let vectors = 0..selection.query.vectors.len();
-            let found = Match {
-                key,
-                document,
-                score: if selection.is_scored { matches.score(id, work)? } else { 0.0 },
-                distances: &vectors.map(|vector| matches.distance(vector, id)).collect::<Vec<_>>(),
-                terms: &terms.as_ref().map_or(Ok(Vec::new()), |it| it.matched(index, id, work))?,
-            };
-            let mut row = read_row(plan.inputs.iter().map(Option::as_ref), &found, work)?;
-            for computation in &plan.computations {
-                if !computation.run(&mut row, work)? {
-                    continue 'documents;
-                }
-            }
-            rows.total += 1;
-            rows.rows.push(row);
-            if rows.rows.len() / 2 > plan.keep {
-                rows.sort(&plan.order, plan.keep, work)?;
+    /// Computes the part of one shard.
+    pub fn execute<'a>(
+        &'a self,
+        index: &'a Index,
+        execution: &mut Execution<'a>,
+    ) -> Result<Content> {
+        let all = self.selection.run(index, execution)?;
+        let (plan, work) = (&self.plan, &mut execution.work);
+        let grouping = plan.shard_grouping().filter(|_| execution.may_group);
+        let (mut rows, mut groups) = (Rows::default(), Groups::default());
+        for matches in &all.segments {
+            let mut reader = RowReader::new(index, plan, &all, matches, work)?;
+            match grouping {
+                Some(grouping) => self.add_groups(&mut reader, grouping, &mut groups, work)?,
+                None => self.add_rows(&mut reader, &mut rows, work)?,
             }
         }
         if rows.rows.len() > plan.keep {
             rows.sort(&plan.order, plan.keep, work)?;
         }
-        Ok(rows)
+        Ok(if grouping.is_some() { Content::Groups(groups) } else { Content::Aggregate(rows) })
+    }
+
+    fn add_rows(&self, reader: &mut RowReader<'_>, rows: &mut Rows, work: &mut Work<'_>) -> Result {
+        let Plan { keep, order, .. } = &self.plan;
+        // Without `SORTBY`, the later documents of a segment only count.
+        let needed =
+            if order.len() == 1 && self.plan.computations.is_empty() { *keep } else { usize::MAX };
+        work.expect(300 * reader.len().min(needed))?;
+        rows.total += reader.len().saturating_sub(needed);
+        for document in reader.documents().take(needed) {
+            rows.rows.extend(reader.computed_row(document, work)?.inspect(|_| rows.total += 1));
+            if rows.rows.len() / 2 > *keep {
+                rows.sort(order, *keep, work)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_groups(
+        &self,
+        reader: &mut RowReader<'_>,
+        grouping: &Grouping,
+        groups: &mut Groups,
+        work: &mut Work<'_>,
+    ) -> Result {
+        work.expect(10 * reader.len())?;
+        let class_count = reader.class_count(&grouping.keys);
+        let Some(class_count) = class_count.filter(|_| self.plan.computations.is_empty()) else {
+            for document in reader.documents() {
+                if let Some(row) = reader.computed_row(document, work)? {
+                    groups.add_row(grouping, &row, reader.key(document), work)?;
+                    work.release(row_bytes(&row));
+                }
+            }
+            return Ok(());
+        };
+        let reduced: Vec<_> =
+            grouping.reducers.iter().flat_map(|reducer| reducer.columns()).collect();
+        let mut row = vec![Value::Missing; self.plan.inputs.len()];
+        // The groups of each class of documents, as a range of `positions`. Only the first document of
+        // a class has to be read and looked up. It also has the least key.
+        let (mut known, mut positions) = (vec![0..0; class_count], Vec::new());
+        for document in reader.documents() {
+            let range = &mut known[reader.class(&grouping.keys, document)];
+            if range.start == range.end {
+                range.start = positions.len();
+                reader.read(&grouping.keys, document, &mut row, work)?;
+                groups.locate(grouping, &row, reader.key(document), &mut positions, work)?;
+                range.end = positions.len();
+            }
+            reader.read(&reduced, document, &mut row, work)?;
+            for position in &positions[range.clone()] {
+                groups.add_to(*position, grouping, &row, reader.key(document), work)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -125,15 +172,16 @@ pub fn merge_aggregation(
 ) -> Result<Aggregation> {
     let Operation::Aggregate(aggregate) = &request.operation else { return Err(Error::Malformed) };
     let (plan, work) = (&aggregate.plan, &mut Work::new(checkpoint, max_bytes));
+    if let Some(grouping) = plan.shard_grouping() {
+        let mut rows = work.temporarily(|work| merge_groups(plan, grouping, parts, work))?;
+        rows.reserve(work)?;
+        plan.steps[1..].iter().try_for_each(|step| rows.run(step, work))?;
+        return Aggregation::new(plan, rows, work);
+    }
     let mut rows = Rows::default();
     for part in parts {
-        let Content::Aggregate(part) = part.0 else { return Err(Error::Malformed) };
-        if part.total < part.rows.len()
-            || part.rows.iter().any(|row| row.len() != plan.inputs.len())
-        {
-            return Err(Error::Malformed);
-        }
-        part.rows.iter().try_for_each(|row| work.reserve(row_bytes(row)))?;
+        let part = rows_of(plan, part.0)?;
+        part.reserve(work)?;
         rows.total = rows.total.saturating_add(part.total);
         rows.rows.extend(part.rows);
         if rows.rows.len() / 2 >= plan.keep {
@@ -157,20 +205,32 @@ pub fn merge_aggregation(
     Aggregation::new(plan, rows, work)
 }
 
-/// Reserves the row's [`row_bytes`].
-fn read_row<'a>(
-    inputs: impl ExactSizeIterator<Item = Option<&'a Input>>,
-    found: &Match<'_>,
-    work: &mut Work<'_>,
-) -> Result<Row> {
-    work.reserve(row_bytes(&[]))?;
-    let mut row = Vec::with_capacity(inputs.len());
-    for input in inputs {
-        let value = input.map_or(Ok(Value::Missing), |input| input.read(found, work))?;
-        work.reserve(value.memory_bytes())?;
-        row.push(value);
+fn rows_of(plan: &Plan, content: Content) -> Result<Rows> {
+    let is_valid = |part: &Rows| {
+        part.total >= part.rows.len() && part.rows.iter().all(|row| row.len() == plan.inputs.len())
+    };
+    match content {
+        Content::Aggregate(part) if is_valid(&part) => Ok(part),
+        _ => Err(Error::Malformed),
     }
-    Ok(row)
+}
+
+fn merge_groups(
+    plan: &Plan,
+    grouping: &Grouping,
+    parts: Vec<Part>,
+    work: &mut Work<'_>,
+) -> Result<Rows> {
+    let mut groups = Groups::default();
+    for Part(content) in parts {
+        match content {
+            Content::Groups(part) => groups.merge(grouping, part, work)?,
+            content => rows_of(plan, content)?.rows.iter().try_for_each(|row| {
+                groups.add_row(grouping, row, &row[0].to_text().unwrap_or_default(), work)
+            })?,
+        }
+    }
+    groups.into_rows(grouping, work)
 }
 
 impl Rows {

@@ -53,6 +53,15 @@ impl Aggregation {
         self.bytes
     }
 
+    /// Writes the whole reply to `FT.AGGREGATE`, unless it has `WITHCURSOR`.
+    pub fn write_unless_cursor(mut self, out: &mut Writer<'_>) -> Option<Self> {
+        if self.cursor.is_some() {
+            return Some(self);
+        }
+        self.write(usize::MAX, out);
+        None
+    }
+
     pub(super) fn len(&self) -> usize {
         self.rows.len()
     }

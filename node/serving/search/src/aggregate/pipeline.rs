@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use super::expression::Expression;
-use super::group::{Reducer, group};
+use super::group::{Grouping, Groups};
 use super::value::{self, SortKey, Value};
 use crate::error::Result;
 use crate::work::Work;
@@ -27,12 +27,7 @@ pub(super) enum Step {
         offset: usize,
         count: usize,
     },
-    /// `width` is that of the resulting rows.
-    Group {
-        keys: Vec<usize>,
-        reducers: Vec<Reducer>,
-        width: usize,
-    },
+    Group(Grouping),
 }
 
 /// A step that handles each row on its own.
@@ -71,6 +66,10 @@ pub(crate) struct Rows {
 }
 
 impl Rows {
+    pub(super) fn reserve(&self, work: &mut Work<'_>) -> Result {
+        self.rows.iter().try_for_each(|row| work.reserve(row_bytes(row)))
+    }
+
     pub(super) fn run(&mut self, step: &Step, work: &mut Work<'_>) -> Result {
         match step {
             Step::Compute(computation) => {
@@ -87,15 +86,17 @@ impl Rows {
                 discard(self.rows.drain(..self.rows.len().min(*offset)), work)?;
                 self.truncate(*count, work)?;
             }
-            Step::Group { keys, reducers, width } => {
-                let groups = work.temporarily(|work| group(&self.rows, keys, reducers, work))?;
+            Step::Group(grouping) => {
+                let grouped = work.temporarily(|work| {
+                    let mut groups = Groups::default();
+                    for (number, row) in (0_u64..).zip(&self.rows) {
+                        groups.add_row(grouping, row, &number.to_be_bytes(), work)?;
+                    }
+                    groups.into_rows(grouping, work)
+                })?;
                 self.truncate(0, work)?;
-                self.total = groups.len();
-                for mut row in groups {
-                    row.resize(*width, Value::Missing);
-                    work.reserve(row_bytes(&row))?;
-                    self.rows.push(row);
-                }
+                *self = grouped;
+                self.reserve(work)?;
             }
         }
         Ok(())

@@ -7,9 +7,10 @@ use quoris_resp::excerpt;
 use super::clauses::{Clause, Clauses, Load, Reduce, without_at};
 use super::cursors::CursorOptions;
 use super::expression::{Expression, Scope};
-use super::group::Reducer;
+use super::group::Grouping;
 use super::input::{Conversion, Extent, Input};
 use super::pipeline::{Computation, Step};
+use super::reducers::Reducer;
 use super::value::{SortKey, Value};
 use crate::arguments::Arguments;
 use crate::definition::{Definition, Flag, KeyType};
@@ -82,6 +83,15 @@ impl Plan {
             planner.steps.push(step);
         }
         Ok(planner.finish(nearest, normalized, clauses.cursor))
+    }
+
+    /// The first of the coordinator's steps, if it is a `GROUPBY` that the shards can begin.
+    pub(super) fn shard_grouping(&self) -> Option<&Grouping> {
+        let needs_all_rows = self.order.len() > 1 || self.normalized.is_some();
+        match self.steps.first() {
+            Some(Step::Group(grouping)) if !needs_all_rows => Some(grouping),
+            _ => None,
+        }
     }
 
     /// Whether the shards must compute text scores.
@@ -265,13 +275,15 @@ impl Planner<'_> {
             let column = self.computed_column();
             self.name(name, column);
         }
-        Ok(Step::Group { keys, reducers, width: 0 })
+        Ok(Step::Group(Grouping { keys, reducers, width: 0 }))
     }
 
     /// Tells the last `GROUPBY` how many columns its rows need.
     fn end_stage(&mut self) {
-        let last = self.steps.iter_mut().rfind(|step| matches!(step, Step::Group { .. }));
-        if let (Some(Step::Group { width, .. }), Some(final_width)) = (last, self.group_width) {
+        let last = self.steps.iter_mut().rfind(|step| matches!(step, Step::Group(_)));
+        if let (Some(Step::Group(Grouping { width, .. })), Some(final_width)) =
+            (last, self.group_width)
+        {
             *width = final_width;
         }
     }

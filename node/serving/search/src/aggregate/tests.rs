@@ -31,7 +31,7 @@ fn show(value: &Value) -> String {
 
 fn evaluate(text: &str) -> String {
     let row = [Value::Number(7.0), Value::text("Hello"), Value::Missing];
-    let mut checkpoint = || Ok(());
+    let mut checkpoint = |_| Ok(());
     Expression::parse(text.as_bytes(), &mut TestScope)
         .and_then(|expression| expression.evaluate(&row, &mut Work::new(&mut checkpoint, 1 << 20)))
         .map_or_else(|error| format!("error: {error}"), |value| show(&value))

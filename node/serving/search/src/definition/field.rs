@@ -148,6 +148,15 @@ impl Field {
         self.flags & (1 << flag as u8) != 0
     }
 
+    /// Whether segments tell the documents apart by their stored strings in this field.
+    pub fn has_fingerprints(&self) -> bool {
+        match self.kind {
+            FieldKind::Tag { .. } => true,
+            FieldKind::Text { .. } => self.has(Flag::Sortable),
+            _ => false,
+        }
+    }
+
     pub fn flag_names(&self) -> impl Iterator<Item = &'static str> {
         FLAGS.iter().filter(|row| self.has(row.1)).map(|row| row.0)
     }

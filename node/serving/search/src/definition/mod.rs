@@ -4,8 +4,8 @@
 
 mod field;
 
+use quoris_engine::DocumentRef;
 use quoris_engine::meter::DOCUMENT_STEPS;
-use quoris_engine::{DocumentContent, DocumentRef};
 use quoris_resp::{excerpt, format_double};
 
 pub(crate) use self::field::{Field, FieldKind, Flag};
@@ -14,6 +14,7 @@ use crate::arguments::{Arguments, name_of};
 use crate::error::{Error, Result, invalid};
 use crate::text::{Language, STOP_WORDS, fold_word};
 use crate::value::{DocumentMeter, Source, check_name};
+use crate::vector::VectorSchema;
 
 const FIELDS_MAX: usize = 1024;
 /// The text fields up to which an index without `MAXTEXTFIELDS` can be altered.
@@ -246,9 +247,9 @@ impl Definition {
         document: DocumentRef<'_>,
         meter: &DocumentMeter,
     ) -> Result<bool> {
-        let key_type = match document.content {
-            DocumentContent::Hash(_) => KeyType::Hash,
-            DocumentContent::Json(_) => KeyType::Json,
+        let key_type = match document {
+            DocumentRef::Hash(_) => KeyType::Hash,
+            DocumentRef::Json(_) => KeyType::Json,
         };
         if key_type != self.key_type {
             return Ok(false);
@@ -305,6 +306,14 @@ impl Definition {
         })
     }
 
+    /// Iterates over the positions and the schemas of the vector fields.
+    pub(crate) fn vector_fields(&self) -> impl Iterator<Item = (usize, VectorSchema)> {
+        self.fields.iter().enumerate().filter_map(|(position, field)| match field.kind {
+            FieldKind::Vector(schema) => Some((position, schema)),
+            _ => None,
+        })
+    }
+
     /// Resolves a name in `RETURN` or `LOAD`: a field of the schema, any field of a hash, or a
     /// JSONPath. Returns `None` for a name that no document can have.
     pub(crate) fn source(&self, name: &[u8]) -> Result<Option<Source>> {
@@ -315,10 +324,10 @@ impl Definition {
         }
     }
 
-    pub(crate) fn is_stop_word(&self, word: &str) -> bool {
+    pub(crate) fn is_stop_word(&self, word: &[u8]) -> bool {
         match &self.stop_words {
-            Some(words) => words.binary_search_by(|it| it.as_str().cmp(word)).is_ok(),
-            None => STOP_WORDS.binary_search(&word).is_ok(),
+            Some(words) => words.binary_search_by(|it| it.as_bytes().cmp(word)).is_ok(),
+            None => STOP_WORDS.binary_search_by(|it| it.as_bytes().cmp(word)).is_ok(),
         }
     }
 }

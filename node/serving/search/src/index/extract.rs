@@ -8,40 +8,28 @@ use quoris_engine::DocumentRef;
 use quoris_engine::types::geohash::Point;
 use quoris_engine::types::json::{JsonShape, JsonValue};
 use quoris_resp::{excerpt, parse_double};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::xxh3_128;
 
-use super::dictionary::word_key;
-use crate::definition::{Definition, Field, FieldKind, Flag};
+use crate::definition::{Definition, Field, FieldKind};
 use crate::error::{Error, Result, invalid};
-use crate::text::{Language, fold_tag, words};
+use crate::segment::{Fingerprint, Values};
+use crate::text::Language;
 use crate::value::{DocumentMeter, Found, Source};
 use crate::vector::VectorSchema;
 
-/// The values of one field in one document.
-pub(super) enum Values {
-    Missing,
-    /// The keys of the terms, in order. `None` separates the strings of a text field.
-    Terms(Vec<Option<Vec<u8>>>),
-    /// Numbers or geohash scores.
-    Numbers(Vec<f64>),
-    /// Concatenated vectors.
-    Vectors(Vec<u8>),
-}
-
-/// Why a document is not indexed.
-#[derive(Debug)]
-pub(crate) struct Failure {
-    /// `None` for the `FILTER` of the index, and for the score and the language.
-    pub field: Option<usize>,
-    pub error: Error,
-}
+/// The field and the error of a [`Failure`](crate::segment::Failure).
+pub(super) type Fault = (Option<usize>, Error);
 
 /// What an index uses of a document.
 pub(super) struct Attributes<'d> {
     /// In the order of the schema.
     fields: Vec<Found<'d>>,
-    language: Language,
+    /// For each field, followed by the language.
+    fingerprints: Vec<Fingerprint>,
+    pub language: Language,
     pub score: f64,
+    /// Covers everything on which [`Attributes::values`] depends.
+    pub fingerprint: Fingerprint,
 }
 
 impl<'d> Attributes<'d> {
@@ -51,26 +39,31 @@ impl<'d> Attributes<'d> {
         definition: &Definition,
         key: &[u8],
         document: DocumentRef<'d>,
-    ) -> Result<Option<Self>, Failure> {
+    ) -> Result<Option<Self>, Fault> {
         let meter = &DocumentMeter::new(document);
-        let of_index = |error| Failure { field: None, error };
+        let of_index = |error| (None, error);
         if !definition.accepts_with(key, document, meter).map_err(of_index)? {
             return Ok(None);
         }
         let fields = definition.fields.iter().enumerate().map(|(position, field)| {
             let found = field.source.find(document, meter);
             let found = found.and_then(|found| meter.spend(found.text_bytes()).map(|()| found));
-            found.map_err(|error| Failure { field: Some(position), error })
+            found.map_err(|error| (Some(position), error))
         });
-        let fields = fields.collect::<Result<_, _>>()?;
+        let fields: Vec<_> = fields.collect::<Result<_, _>>()?;
         let first = |source: &Option<Source>| {
             source.as_ref().map_or(Ok(None), |it| it.first(document, meter)).map_err(of_index)
         };
         let language = first(&definition.language_field)?.and_then(|it| Language::parse(&it).ok());
+        let language = language.unwrap_or(definition.language);
         let score = first(&definition.score_field)?.and_then(|it| parse_double(&it));
+        let fingerprints: Vec<_> =
+            fields.iter().map(fingerprint).chain([[language.0; _]]).collect();
         Ok(Some(Attributes {
             fields,
-            language: language.unwrap_or(definition.language),
+            fingerprint: xxh3_128(fingerprints.as_flattened()).to_le_bytes(),
+            fingerprints,
+            language,
             score: score.filter(|score| score.is_finite()).unwrap_or(definition.score),
         }))
     }
@@ -79,141 +72,119 @@ impl<'d> Attributes<'d> {
         self.fields.iter().map(Found::text_bytes).sum()
     }
 
-    /// Returns a hash of everything on which [`Attributes::values`] depends.
-    pub fn fingerprint(&self) -> [u8; 16] {
-        let (mut hasher, mut text) = (Xxh3::new(), Vec::new());
-        hasher.update(&[self.language.0]);
-        let mut add = |bytes: Option<&[u8]>| {
-            hasher.update(&bytes.map_or(usize::MAX, <[u8]>::len).to_le_bytes());
-            hasher.update(bytes.unwrap_or_default());
+    /// What a field adds to its [column of fingerprints](crate::segment::Columns::fingerprints).
+    pub fn column_fingerprint(&self, definition: &Definition, field: usize) -> Option<Fingerprint> {
+        let (declared, matches) = (&definition.fields[field], self.fields[field].matches());
+        let is_recorded = match (&declared.kind, matches) {
+            (FieldKind::Numeric, [only]) => !matches!(only.shape(), JsonShape::Number(_)),
+            (FieldKind::Numeric, _) => !matches.is_empty(),
+            _ => declared.has_fingerprints() && !self.fields[field].is_missing(),
         };
-        for found in &self.fields {
-            if let Found::Field(value) = found {
-                add(Some(value));
-            }
-            for value in found.matches() {
-                text.clear();
-                value.write(&mut text);
-                add(Some(&text));
-            }
-            add(None);
-        }
-        hasher.digest128().to_le_bytes()
+        is_recorded.then(|| self.fingerprints[field])
     }
 
     /// Returns the values of each field.
-    pub fn values(&self, definition: &Definition) -> Result<Vec<Values>, Failure> {
+    pub fn values(&self, definition: &Definition) -> Result<Vec<Values<'_>>, Fault> {
         let extract = |(position, (field, found))| {
-            let values = Extractor { definition, field, language: self.language }.values(found);
-            values.map_err(|error| Failure { field: Some(position), error })
+            values(field, found).map_err(|error| (Some(position), error))
         };
         definition.fields.iter().zip(&self.fields).enumerate().map(extract).collect()
     }
 }
 
-struct Extractor<'a> {
-    definition: &'a Definition,
-    field: &'a Field,
-    language: Language,
+fn fingerprint(found: &Found<'_>) -> Fingerprint {
+    match found {
+        Found::Field(value) => xxh3_128(value).to_le_bytes(),
+        Found::Matches(matches) if matches.is_empty() => Fingerprint::default(),
+        Found::Matches(matches) => {
+            let mut text = Vec::with_capacity(found.text_bytes() + matches.len());
+            for value in matches {
+                value.write(&mut text);
+                text.push(b',');
+            }
+            xxh3_128(&text).to_le_bytes()
+        }
+    }
 }
 
-impl Extractor<'_> {
-    fn values(&self, found: &Found<'_>) -> Result<Values> {
-        let mut values = match self.field.kind {
-            FieldKind::Text { .. } | FieldKind::Tag { .. } => Values::Terms(Vec::new()),
-            FieldKind::Numeric | FieldKind::Geo => Values::Numbers(Vec::new()),
-            FieldKind::Vector(_) => Values::Vectors(Vec::new()),
-        };
-        match found {
-            Found::Field(value) => self.add_string(value, &mut values)?,
-            Found::Matches(matches) if matches.is_empty() => return Ok(Values::Missing),
-            Found::Matches(matches) => {
-                matches.iter().try_for_each(|value| self.add_match(*value, &mut values))?;
-            }
+fn values<'a>(field: &Field, found: &'a Found<'_>) -> Result<Values<'a>> {
+    let mut values = match field.kind {
+        _ if found.is_missing() => return Ok(Values::Missing),
+        FieldKind::Text { .. } | FieldKind::Tag { .. } => Values::Strings(Vec::new()),
+        FieldKind::Numeric | FieldKind::Geo => Values::Numbers(Vec::new()),
+        FieldKind::Vector(schema) => {
+            Values::Vectors { bytes: Cow::default(), vector_bytes: schema.vector_bytes() }
         }
-        Ok(values)
-    }
-
-    fn add_match(&self, value: JsonValue<'_>, values: &mut Values) -> Result {
-        match (value.shape(), &self.field.kind, &mut *values) {
-            (JsonShape::Array, FieldKind::Vector(schema), Values::Vectors(out)) => {
-                if value.elements().next().is_some_and(|it| it.shape() == JsonShape::Array) {
-                    value.elements().try_for_each(|vector| add_vector(schema, vector, out))
-                } else {
-                    add_vector(schema, value, out)
-                }
-            }
-            (JsonShape::Array, ..) => {
-                value.elements().try_for_each(|it| self.add_scalar(it, values))
-            }
-            _ => self.add_scalar(value, values),
+    };
+    match found {
+        Found::Field(value) => add_string(field, Cow::Borrowed(value), &mut values)?,
+        Found::Matches(matches) => {
+            matches.iter().try_for_each(|it| add_match(field, *it, &mut values))?
         }
     }
+    Ok(values)
+}
 
-    fn add_scalar(&self, value: JsonValue<'_>, values: &mut Values) -> Result {
-        let text = match (value.shape(), &self.field.kind, &mut *values) {
-            (JsonShape::Null, ..) => return Ok(()),
-            (JsonShape::Number(number), FieldKind::Numeric, Values::Numbers(numbers)) => {
-                numbers.push(number);
-                return Ok(());
+fn add_match<'a>(field: &Field, value: JsonValue<'a>, values: &mut Values<'a>) -> Result {
+    match (value.shape(), &field.kind, &mut *values) {
+        (JsonShape::Array, FieldKind::Vector(schema), Values::Vectors { bytes, .. }) => {
+            if value.elements().next().is_some_and(|it| it.shape() == JsonShape::Array) {
+                value.elements().try_for_each(|vector| add_vector(schema, vector, bytes.to_mut()))
+            } else {
+                add_vector(schema, value, bytes.to_mut())
             }
-            (JsonShape::Boolean(value), FieldKind::Tag { .. }, _) => Cow::Owned(value.to_string()),
-            (
-                JsonShape::String(text),
-                FieldKind::Text { .. } | FieldKind::Tag { .. } | FieldKind::Geo,
-                _,
-            ) => text,
-            (_, kind, _) => return Err(invalid!("Invalid JSON type for a {} field", kind.name())),
-        };
-        self.add_string(text.as_bytes(), values)
-    }
-
-    fn add_string(&self, text: &[u8], values: &mut Values) -> Result {
-        let keeps_empty = self.field.has(Flag::IndexEmpty);
-        match (&self.field.kind, values) {
-            (_, Values::Terms(_)) if self.field.has(Flag::NoIndex) => {}
-            (FieldKind::Tag { separator }, Values::Terms(terms)) => {
-                // Only the white space around a separator is not part of a tag.
-                let tags = text.split(|byte| Some(*byte) == *separator);
-                let tags = tags.map(|tag| if separator.is_some() { tag.trim_ascii() } else { tag });
-                let keeps_case = self.field.has(Flag::CaseSensitive);
-                let tags = tags.filter(|tag| keeps_empty || !tag.is_empty());
-                terms.extend(
-                    tags.map(|tag| Some(if keeps_case { tag.to_vec() } else { fold_tag(tag) })),
-                );
-            }
-            (_, Values::Terms(terms)) => {
-                if !terms.is_empty() {
-                    terms.push(None);
-                }
-                let words = words(text).filter(|word| !self.definition.is_stop_word(word));
-                let empty = (keeps_empty && text.is_empty()).then(String::new);
-                terms.extend(words.chain(empty).map(|word| Some(word_key(word, self.language))));
-            }
-            (FieldKind::Geo, Values::Numbers(numbers)) => {
-                numbers
-                    .push(parse_point(text).ok_or_else(|| invalid!("Invalid geo string"))?.score());
-            }
-            (_, Values::Numbers(numbers)) => {
-                let error = || {
-                    invalid!("Invalid numeric value: '{}'", excerpt(&text[..text.len().min(64)]))
-                };
-                numbers.push(parse_double(text).ok_or_else(error)?);
-            }
-            (FieldKind::Vector(schema), Values::Vectors(out)) => {
-                if text.len() != schema.vector_bytes() {
-                    return Err(invalid!(
-                        "Could not add vector with blob size {} (expected size {})",
-                        text.len(),
-                        schema.vector_bytes()
-                    ));
-                }
-                out.extend_from_slice(text);
-            }
-            _ => unreachable!("the values have the type of their field"),
         }
-        Ok(())
+        (JsonShape::Array, ..) => value.elements().try_for_each(|it| add_scalar(field, it, values)),
+        _ => add_scalar(field, value, values),
     }
+}
+
+fn add_scalar<'a>(field: &Field, value: JsonValue<'a>, values: &mut Values<'a>) -> Result {
+    let text = match (value.shape(), &field.kind, &mut *values) {
+        (JsonShape::Null, ..) => return Ok(()),
+        (JsonShape::Number(number), FieldKind::Numeric, Values::Numbers(numbers)) => {
+            numbers.push(number);
+            return Ok(());
+        }
+        (JsonShape::Boolean(value), FieldKind::Tag { .. }, _) => {
+            Cow::Owned(value.to_string().into_bytes())
+        }
+        (
+            JsonShape::String(text),
+            FieldKind::Text { .. } | FieldKind::Tag { .. } | FieldKind::Geo,
+            _,
+        ) => match text {
+            Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
+            Cow::Owned(text) => Cow::Owned(text.into_bytes()),
+        },
+        (_, kind, _) => return Err(invalid!("Invalid JSON type for a {} field", kind.name())),
+    };
+    add_string(field, text, values)
+}
+
+fn add_string<'a>(field: &Field, text: Cow<'a, [u8]>, values: &mut Values<'a>) -> Result {
+    match (&field.kind, values) {
+        (_, Values::Strings(strings)) => strings.push(text),
+        (FieldKind::Geo, Values::Numbers(numbers)) => {
+            numbers.push(parse_point(&text).ok_or_else(|| invalid!("Invalid geo string"))?.score());
+        }
+        (_, Values::Numbers(numbers)) => {
+            let error =
+                || invalid!("Invalid numeric value: '{}'", excerpt(&text[..text.len().min(64)]));
+            numbers.push(parse_double(&text).ok_or_else(error)?);
+        }
+        (_, Values::Vectors { bytes, vector_bytes }) if text.len() == *vector_bytes => {
+            *bytes = text
+        }
+        (_, Values::Vectors { vector_bytes, .. }) => {
+            return Err(invalid!(
+                "Could not add vector with blob size {} (expected size {vector_bytes})",
+                text.len()
+            ));
+        }
+        (_, Values::Missing) => unreachable!("a missing field has no values"),
+    }
+    Ok(())
 }
 
 fn add_vector(schema: &VectorSchema, array: JsonValue<'_>, out: &mut Vec<u8>) -> Result {

@@ -382,7 +382,7 @@ impl<'a> Parser<'a> {
             if !self.fields.iter().any(keeps_empty) {
                 return Err(empty_not_indexed());
             }
-        } else if !self.syntax.keeps_stop_words && self.definition.is_stop_word(&word) {
+        } else if !self.syntax.keeps_stop_words && self.definition.is_stop_word(word.as_bytes()) {
             return Ok(None);
         }
         Ok(Some(self.term(if is_verbatim { Matcher::Exact(word) } else { Matcher::Stemmed(word) })))

@@ -49,6 +49,12 @@ impl Pattern {
         &self.prefix
     }
 
+    /// The longest run of bytes after a wildcard, which all matches contain.
+    pub fn infix(&self) -> Vec<u8> {
+        let longest = self.rest.split(|piece| *piece >= ANY).max_by_key(|run| run.len());
+        longest.unwrap_or_default().iter().map(|byte| *byte as u8).collect()
+    }
+
     /// Whether the prefix is the only match.
     pub fn is_literal(&self) -> bool {
         self.rest.is_empty()

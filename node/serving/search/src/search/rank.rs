@@ -3,15 +3,17 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-use quoris_engine::{DocumentContent, DocumentRef};
+use quoris_engine::DocumentRef;
 use quoris_types::SLOT_COUNT;
 
 use super::rows::{Rank, Row, Rows};
-use super::{Attribute, Search, SortBy};
+use super::{Attribute, Search, Sort, SortBy};
+use crate::bit_set::{BitSet, Ranks};
 use crate::error::Result;
-use crate::index::{DocumentId, Index};
+use crate::index::Index;
 use crate::request::Execution;
-use crate::select::Matches;
+use crate::segment::{Column, DocumentId, from_ordered};
+use crate::select::{Scorer, Scores, SegmentMatches};
 use crate::text::fold;
 use crate::value::{SortKey, format_number};
 use crate::work::Work;
@@ -20,6 +22,7 @@ struct Candidate<'a> {
     search: &'a Search,
     rank: Rank,
     key: &'a [u8],
+    matches: &'a SegmentMatches<'a>,
     id: DocumentId,
 }
 
@@ -51,8 +54,9 @@ impl Candidate<'_> {
 
 impl Search {
     pub fn execute<'a>(&'a self, index: &'a Index, execution: &mut Execution<'a>) -> Result<Rows> {
-        let mut matches = self.selection.run(index, execution)?;
-        let mut result = Rows { total: matches.ids.len(), ..Rows::default() };
+        let all = self.selection.run(index, execution)?;
+        let total = all.segments.iter().map(|matches| matches.documents.len() as u64).sum();
+        let mut result = Rows { total, ..Rows::default() };
         if self.limit == 0 {
             return Ok(result);
         }
@@ -63,33 +67,36 @@ impl Search {
             && !self.is_ordered_by_distance();
         let count = if keeps_all { usize::MAX } else { self.offset + self.limit };
 
-        let ids = match self.first_by_key(index, &matches, count, &mut execution.work)? {
-            Some(first) => first.into_iter().collect(),
-            None => std::mem::take(&mut matches.ids),
-        };
-        let mut best = BinaryHeap::new();
-        for id in ids {
-            let rank = self.rank(index, &mut matches, id, execution)?;
-            result.score_max = result.score_max.max(rank.score);
-            let candidate = Candidate { search: self, rank, key: &index.document(id).key, id };
-            if best.len() < count || best.peek().is_some_and(|worst| candidate < *worst) {
-                execution.work.spend(100)?;
-                execution.work.reserve(candidate.memory_bytes())?;
-                best.push(candidate);
-                if let Some(worst) = (best.len() > count).then(|| best.pop()).flatten() {
-                    execution.work.release(worst.memory_bytes());
+        let (work, mut best) = (&mut execution.work, BinaryHeap::<Candidate<'_>>::new());
+        for matches in &all.segments {
+            let scores = all.scores(matches, work)?;
+            if self.selection.scorer == Scorer::Bm25Normalized {
+                let all_scores = (0..matches.documents.len()).map(|rank| scores.get(rank));
+                result.score_max = all_scores.fold(result.score_max, f64::max);
+            }
+            let worst = best.peek().filter(|_| best.len() == count);
+            let score_min = worst.map_or(f64::NEG_INFINITY, |worst| worst.rank.score);
+            for (id, score) in self.shortlist(matches, &scores, count, score_min, work)? {
+                let rank = self.rank(index, matches, id, score, work)?;
+                let candidate =
+                    Candidate { search: self, rank, key: matches.segment.key(id), matches, id };
+                if best.len() < count || best.peek().is_some_and(|worst| candidate < *worst) {
+                    work.spend(100)?;
+                    work.reserve(candidate.memory_bytes())?;
+                    best.push(candidate);
+                    if let Some(worst) = (best.len() > count).then(|| best.pop()).flatten() {
+                        work.release(worst.memory_bytes());
+                    }
                 }
             }
         }
-        while let Some(Candidate { rank, key, id, .. }) = best.pop() {
-            execution.work.spend(300)?;
+        while let Some(Candidate { rank, key, matches, id, .. }) = best.pop() {
+            work.spend(300)?;
             let mut row = Row { key: key.to_vec(), rank, payload: None, fields: Vec::new() };
             let is_skipped = is_only_shard && best.len() < self.offset;
-            if (self.content.is_some() || self.shown.payload)
-                && !is_skipped
-                && let Some(document) = (execution.documents)(key)
-            {
-                self.load(index, &matches, id, document, &mut row, &mut execution.work)?;
+            if (self.content.is_some() || self.shown.payload) && !is_skipped {
+                let document = index.document(matches.segment, id, work)?;
+                self.load(index, matches, id, document, &mut row, work)?;
             }
             result.best.push(row);
         }
@@ -97,61 +104,84 @@ impl Search {
         Ok(result)
     }
 
-    /// If only keys decide the order and many documents match, the first matches are near the start of
-    /// the ordered keys. Gives up when looking there has cost as much as ranking all matches.
-    fn first_by_key(
+    /// Returns matches with their scores, among which are the first `count` of the segment. Without
+    /// `SORTBY`, those with less than `score_min` are not needed.
+    ///
+    /// Documents are numbered in the order of their keys, so a tie goes to the lower number.
+    fn shortlist(
         &self,
-        index: &Index,
-        matches: &Matches<'_>,
+        matches: &SegmentMatches<'_>,
+        scores: &Scores,
         count: usize,
+        score_min: f64,
         work: &mut Work<'_>,
-    ) -> Result<Option<Vec<DocumentId>>> {
-        if self.sort.is_some()
-            || self.selection.query.nearest.is_some()
-            || !matches.scores_are_equal()
-        {
-            return Ok(None);
-        }
-        let mut first = Vec::new();
-        for id in index.ids_by_key().take(2 * matches.ids.len() as usize) {
-            work.spend(20)?;
-            first.extend(Some(id).filter(|id| matches.ids.contains(*id)));
-            if first.len() == count {
-                return Ok(Some(first));
+    ) -> Result<Vec<(DocumentId, f64)>> {
+        let (documents, columns) = (&matches.documents, &matches.segment.tables.columns);
+        let first = |count| {
+            (0..count).zip(documents.iter()).map(|(rank, id)| (id, scores.get(rank))).collect()
+        };
+        let leading = match (&self.sort, scores) {
+            _ if self.selection.query.nearest.is_some() => None,
+            (None, Scores::Equal(_)) => return Ok(first(count)),
+            (None, Scores::Each(scores)) => {
+                work.spend(scores.len() + documents.cost_ns())?;
+                let ranks = highest(scores, count, score_min);
+                return Ok(documents
+                    .select(&ranks)
+                    .zip(&ranks)
+                    .map(|(id, rank)| (id, scores[*rank]))
+                    .collect());
             }
-        }
-        Ok(None)
+            (Some(Sort { by: SortBy::Number { field, .. }, is_descending }), _) => {
+                let column = columns[*field].numbers.as_deref();
+                column.map_or(Ok(None), |column| {
+                    leading(column, documents, count, *is_descending, work)
+                })?
+            }
+            (Some(_), _) => None,
+        };
+        Ok(match (leading, scores) {
+            (None, _) => {
+                work.expect(40 * documents.len())?;
+                first(usize::MAX)
+            }
+            (Some(ids), Scores::Equal(score)) => ids.into_iter().map(|id| (id, *score)).collect(),
+            (Some(ids), Scores::Each(scores)) => {
+                let ranks = Ranks::new(documents);
+                ids.into_iter().map(|id| (id, scores[ranks.of(id)])).collect()
+            }
+        })
     }
 
     fn rank(
         &self,
         index: &Index,
-        matches: &mut Matches<'_>,
+        matches: &SegmentMatches<'_>,
         id: DocumentId,
-        execution: &mut Execution<'_>,
+        score: f64,
+        work: &mut Work<'_>,
     ) -> Result<Rank> {
-        let Execution { documents, work, .. } = execution;
         work.spend(40)?;
         let sort_key = match self.sort.as_ref().map(|sort| &sort.by) {
             None => None,
             Some(SortBy::Distance(vector)) => matches.distance(*vector, id).map(SortKey::Number),
             Some(SortBy::Number { field, .. }) => {
-                index.numbers(id, *field).next().map(SortKey::Number)
+                let column = matches.segment.tables.columns[*field].numbers.as_ref();
+                column
+                    .and_then(|column| column.of(id).next())
+                    .map(|it| SortKey::Number(from_ordered(it)))
             }
-            Some(SortBy::Text { source, ignores_case }) => match documents(&index.document(id).key)
-            {
-                Some(document) => {
-                    let text = work.read(document, |meter| source.first(document, meter))?;
-                    work.spend(text.as_ref().map_or(0, Vec::len))?;
-                    text.map(|text| SortKey::Text(if *ignores_case { fold(&text) } else { text }))
-                }
-                None => None,
-            },
+            Some(SortBy::Text { source, ignores_case }) => {
+                let document = index.document(matches.segment, id, work)?;
+                let text = work.read(document, |meter| source.first(document, meter))?;
+                work.spend(text.as_ref().map_or(0, Vec::len))?;
+                text.map(|text| SortKey::Text(if *ignores_case { fold(&text) } else { text }))
+            }
         };
         let nearest = self.selection.query.nearest;
         Ok(Rank {
             sort_key: sort_key.unwrap_or(SortKey::Missing),
-            score: if self.selection.is_scored { matches.score(id, work)? } else { 0.0 },
+            score,
             distance: nearest.and_then(|it| matches.distance(it.vector, id)).unwrap_or(0.0),
         })
     }
@@ -159,7 +189,7 @@ impl Search {
     fn load(
         &self,
         index: &Index,
-        matches: &Matches<'_>,
+        matches: &SegmentMatches<'_>,
         id: DocumentId,
         document: DocumentRef<'_>,
         row: &mut Row,
@@ -183,7 +213,7 @@ impl Search {
                 row.fields.push((name.clone(), value));
             }
         }
-        if let (true, DocumentContent::Hash(fields)) = (content.has_all_fields, document.content) {
+        if let (true, DocumentRef::Hash(fields)) = (content.has_all_fields, document) {
             for (name, value) in fields.iter() {
                 work.reserve(PAIR_BYTES + name.len() + value.len())?;
                 let name = name.to_cow();
@@ -194,4 +224,62 @@ impl Search {
         }
         Ok(())
     }
+}
+
+/// Returns the positions of the `count` highest scores from `min` on, in ascending order. A tie goes
+/// to the lower position.
+fn highest(scores: &[f64], count: usize, min: f64) -> Vec<usize> {
+    let mut best = Vec::new();
+    let keep_best = |best: &mut Vec<usize>| {
+        let order = |left: &usize, right: &usize| {
+            scores[*right].total_cmp(&scores[*left]).then(left.cmp(right))
+        };
+        let worst = *best.select_nth_unstable_by(count - 1, order).1;
+        best.truncate(count);
+        scores[worst]
+    };
+    let mut to_beat = None;
+    for (position, score) in scores.iter().enumerate() {
+        if to_beat.map_or(*score >= min, |to_beat| *score > to_beat) {
+            best.push(position);
+            if best.len() / 2 >= count {
+                to_beat = Some(keep_best(&mut best));
+            }
+        }
+    }
+    if best.len() > count {
+        keep_best(&mut best);
+    }
+    best.sort_unstable();
+    best
+}
+
+/// Returns the `count` documents whose first number is least or greatest, if so many have one and
+/// they are faster to find from that end of the column.
+fn leading(
+    column: &Column<u64>,
+    documents: &BitSet,
+    count: usize,
+    is_descending: bool,
+    work: &mut Work<'_>,
+) -> Result<Option<Vec<DocumentId>>> {
+    // Ranking a match takes about ten times as long as passing a value.
+    let (len, matches, mut found) = (column.values.len(), documents.len(), Vec::new());
+    if count.saturating_mul(len) > 10 * matches * matches {
+        return Ok(None);
+    }
+    for ordinal in (0..len).map(|step| if is_descending { len - 1 - step } else { step }) {
+        for id in column.documents(ordinal..ordinal + 1) {
+            work.spend(4)?;
+            let is_first =
+                || column.ordinals(id).next() == Some(ordinal) && found.last() != Some(&id);
+            if documents.contains(id) && is_first() {
+                found.push(id);
+            }
+            if found.len() == count {
+                return Ok(Some(found));
+            }
+        }
+    }
+    Ok(None)
 }

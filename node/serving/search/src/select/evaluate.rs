@@ -1,214 +1,218 @@
-//! Computes the set of documents that match a query.
+//! Computes the documents of a segment that match a query.
 //!
 //! Each node is evaluated *within* a set of candidates. An intersection narrows that set with its
 //! cheap children first, so that the expensive ones test only what remains.
 
-use quoris_engine::types::geohash::{Point, Shape, cover};
-use roaring::RoaringBitmap;
+use std::ops::Range;
 
-use super::terms::{Hit, Terms};
-use super::{Selection, tags};
-use crate::definition::{FieldKind, Flag};
+use super::geo::{Circle, DISTANCE_NS};
+use super::positions::{for_each_document, satisfy};
+use super::vectors::VectorSearch;
+use super::{SegmentMatches, Selection};
+use crate::bit_set::BitSet;
+use crate::definition::{Definition, Flag};
 use crate::error::Result;
-use crate::index::{DocumentId, Index, filter};
-use crate::query::{Group, Nearest, Node, Proximity, Query, TagClause};
-use crate::vector::{Probe, Vectors};
+use crate::query::{Group, Node, Proximity};
+use crate::segment::terms::missing_term;
+use crate::segment::{Column, Postings, ordered};
 use crate::work::Work;
 
-pub(super) struct Evaluator<'a> {
-    index: &'a Index,
-    query: &'a Query,
-    terms: &'a Terms,
-    keeps_groups: bool,
-    /// The matches of each group, if they are needed for scores.
-    pub groups: Vec<RoaringBitmap>,
-    /// The matches of each vector clause that has an alias, in ascending order.
-    pub distances: Vec<Vec<(DocumentId, f64)>>,
+pub(super) struct Evaluator<'a, 'm> {
+    pub definition: &'a Definition,
+    pub selection: &'a Selection,
+    /// For each vector clause.
+    pub vectors: &'m [VectorSearch<'a>],
+    /// Receives the groups and the distances.
+    pub matches: &'m mut SegmentMatches<'a>,
 }
 
-impl<'a> Evaluator<'a> {
-    pub fn new(index: &'a Index, selection: &'a Selection, terms: &'a Terms) -> Self {
-        let query = &selection.query;
-        Evaluator {
-            index,
-            query,
-            terms,
-            keeps_groups: selection.scores_terms(),
-            groups: vec![RoaringBitmap::new(); query.groups],
-            distances: vec![Vec::new(); query.vectors.len()],
-        }
-    }
-
+impl<'a> Evaluator<'a, '_> {
     /// Returns the documents of `within` that match.
     pub fn evaluate(
         &mut self,
         node: &Node,
-        within: &RoaringBitmap,
+        within: &BitSet,
         work: &mut Work<'_>,
-    ) -> Result<RoaringBitmap> {
-        work.spend_on(within)?;
-        let mut ids = RoaringBitmap::new();
-        match node {
-            Node::Nothing => {}
-            Node::All => ids.clone_from(within),
-            Node::Term(term) => {
-                let searched = &self.query.terms[*term].fields;
-                let members = self.terms.of(*term).flat_map(|expansion| &expansion.members);
-                for (field, id) in members.filter(|it| searched.binary_search(&it.0).is_ok()) {
-                    self.index.dictionary(*field).postings(*id).add_to(&mut ids, within, work)?;
-                }
-            }
-            Node::Tags(clause) => {
-                let TagClause { field, patterns } = &self.query.tags[*clause];
-                let dictionary = self.index.dictionary(*field);
-                for pattern in patterns {
-                    tags::add_matches(dictionary, pattern, &mut ids, within, work)?;
-                }
-            }
-            Node::Numeric { field, min, max } => {
-                ids = self.numbers(
-                    *field,
-                    &[(*min, *max)],
-                    |it| (*min..=*max).contains(&it),
-                    within,
-                    work,
-                )?;
-            }
-            Node::Geo { field, center, radius_m } => {
-                let shape = Shape::Circle { radius_m: *radius_m };
-                let spans: Vec<_> =
-                    cover(&shape, *center).iter().map(|it| (it.from, it.to)).collect();
-                // Near a pole the cells can miss part of the circle. Both strategies must agree.
-                let is_inside = |score| {
-                    spans.iter().any(|(from, to)| (*from..=*to).contains(&score))
-                        && shape.distance_within_m(*center, Point::from_score(score)).is_some()
-                };
-                ids = self.numbers(*field, &spans, is_inside, within, work)?;
-            }
-            Node::VectorRange { vector, radius } => {
-                ids = self.in_range(*vector, *radius, within, work)?
-            }
-            Node::Missing { field } => ids = self.index.missing(*field) & within,
-            Node::And(group) => ids = self.intersect(group, within, work)?,
-            Node::Or(children) => {
-                for child in children {
-                    ids |= self.evaluate(child, within, work)?;
-                }
-            }
-            Node::Not(child) => ids = within - self.evaluate(child, within, work)?,
-            Node::Optional(child) => {
-                self.evaluate(child, within, work)?;
-                ids.clone_from(within);
-            }
-            Node::Weighted(_, child) => ids = self.evaluate(child, within, work)?,
+    ) -> Result<BitSet> {
+        let mut documents = BitSet::default();
+        work.spend(within.cost_ns())?;
+        if !within.is_empty() {
+            self.add(node, within, &mut documents, work)?;
         }
-        Ok(ids)
+        Ok(documents)
     }
 
-    /// Finds the documents with a number that passes `test`. All such numbers are in `spans`. Once
-    /// these turn out to be larger than the set of candidates, the candidates are tested instead.
-    fn numbers(
-        &self,
-        field: usize,
-        spans: &[(f64, f64)],
-        test: impl Fn(f64) -> bool,
-        within: &RoaringBitmap,
+    /// Adds the documents of `within` that match to `out`.
+    fn add(
+        &mut self,
+        node: &Node,
+        within: &BitSet,
+        out: &mut BitSet,
         work: &mut Work<'_>,
-    ) -> Result<RoaringBitmap> {
-        let (index, declared) = (self.index, &self.index.definition().fields[field]);
-        let Some(id_max) = within.max().filter(|_| !declared.has(Flag::NoIndex)) else {
-            return Ok(RoaringBitmap::new());
+    ) -> Result {
+        let (segment, terms) = (self.matches.segment, &self.matches.terms);
+        let mut add_postings = |postings: Postings<'_>, work: &mut Work<'_>| {
+            work.spend(postings.cost_ns()).map(|()| postings.add_to(within, out))
         };
-        let test_ns = if matches!(declared.kind, FieldKind::Geo) { 150 } else { 2 };
-        let budget = within.len() as usize * (30 + test_ns) / (8 + test_ns);
-        let mut numbers =
-            spans.iter().flat_map(|(min, max)| index.numbers_between(field, *min, *max));
-        // The IDs come in no order, for which plain bits are faster.
-        let mut bits = vec![0_u8; id_max as usize / 8 + 1];
-        for (number, id) in numbers.by_ref().take(budget) {
-            work.spend(8 + test_ns)?;
-            if id <= id_max && test(number) {
-                bits[id as usize / 8] |= 1 << (id % 8);
+        match node {
+            Node::Nothing => {}
+            Node::All => out.add(within),
+            Node::Term(term) => {
+                terms.postings(*term).try_for_each(|it| add_postings(it.1, work))?
             }
+            Node::Tags(clause) => {
+                for alternative in 0..self.selection.query.tags[*clause].patterns.len() {
+                    terms.for_each_tag(*clause, alternative, work, &mut add_postings)?;
+                }
+            }
+            Node::Missing { field } => {
+                let tags = &segment.tables.tags;
+                let term = tags.terms.find(&missing_term(*field));
+                term.map_or(Ok(()), |term| add_postings(tags.postings(term), work))?;
+            }
+            Node::Numeric { field, min, max } => {
+                if let Some(column) = self.column(*field) {
+                    add_range(
+                        column,
+                        column.between(ordered(*min), ordered(*max)),
+                        within,
+                        out,
+                        work,
+                    )?;
+                }
+            }
+            Node::Geo { field, center, radius_m } => {
+                if let Some(column) = self.column(*field) {
+                    add_circle(
+                        column,
+                        &Circle { center: *center, radius_m: *radius_m },
+                        within,
+                        out,
+                        work,
+                    )?;
+                }
+            }
+            Node::VectorRange { vector, radius } => {
+                let found = self.vectors[*vector].in_range(segment, within, *radius, work)?;
+                found.iter().for_each(|(id, _)| out.insert(*id));
+                if self.selection.query.vectors[*vector].alias.is_some() {
+                    self.matches.distances[*vector] = found;
+                }
+            }
+            Node::And(group) => self.intersect(group, within, out, work)?,
+            Node::Or(children) => {
+                children.iter().try_for_each(|child| self.add(child, within, out, work))?
+            }
+            Node::Not(child) => {
+                let mut rest = within.clone();
+                rest.subtract(&self.evaluate(child, within, work)?);
+                out.add(&rest);
+            }
+            Node::Optional(child) => {
+                self.evaluate(child, within, work)?;
+                out.add(within);
+            }
+            Node::Weighted(_, child) => self.add(child, within, out, work)?,
         }
-        if numbers.next().is_none() {
-            return Ok(RoaringBitmap::from_lsb0_bytes(0, &bits) & within);
-        }
-        filter(within, work, |id, work| {
-            let mut numbers = index.numbers(id, field);
-            work.spend(test_ns * numbers.len())?;
-            Ok(numbers.any(&test))
-        })
+        Ok(())
+    }
+
+    fn column(&self, field: usize) -> Option<&'a Column<u64>> {
+        let column = self.matches.segment.tables.columns[field].numbers.as_deref();
+        column.filter(|_| !self.definition.fields[field].has(Flag::NoIndex))
     }
 
     fn intersect(
         &mut self,
         group: &Group,
-        within: &RoaringBitmap,
+        within: &BitSet,
+        out: &mut BitSet,
         work: &mut Work<'_>,
-    ) -> Result<RoaringBitmap> {
+    ) -> Result {
         let mut children: Vec<_> = group.children.iter().collect();
         children.sort_by_cached_key(|child| cost(child));
-        let mut ids = self.evaluate(children[0], within, work)?;
+        let mut documents = self.evaluate(children[0], within, work)?;
         for child in &children[1..] {
-            ids = self.evaluate(child, &ids, work)?;
+            documents = self.evaluate(child, &documents, work)?;
         }
         if group.proximity != Proximity::default() {
-            let (mut positions, mut hits) = (Positions::new(&group.children), Vec::new());
-            ids = filter(&ids, work, |id, work| {
-                self.terms.find_hits(self.index, id, &mut hits, work)?;
-                positions.load(&hits, work)?;
-                positions.satisfy(group.proximity, work)
-            })?;
+            let candidates = std::mem::take(&mut documents);
+            for_each_document(
+                &self.matches.terms,
+                &group.children,
+                &candidates,
+                work,
+                &mut |id, lists, work| {
+                    if satisfy(lists, group.proximity, work)? {
+                        documents.insert(id);
+                    }
+                    Ok(())
+                },
+            )?;
         }
+        out.add(&documents);
         let has_score = |child: &Node| !child.terms().is_empty() || !child.tags().is_empty();
-        if self.keeps_groups && group.children.iter().any(has_score) {
-            work.reserve(ids.serialized_size())?;
-            self.groups[group.number].clone_from(&ids);
+        if self.selection.scores_terms()
+            && group.children.iter().any(has_score)
+            && !documents.is_empty()
+        {
+            work.hold(documents.heap_bytes())?;
+            self.matches.groups[group.number] = documents;
         }
-        Ok(ids)
+        Ok(())
     }
+}
 
-    fn probe(&self, vector: usize) -> (&'a Vectors, Probe) {
-        let clause = &self.query.vectors[vector];
-        let vectors = self.index.vectors(clause.field);
-        (vectors, vectors.probe(&clause.vector))
+/// Adds the documents of `within` that have one of some ordinals. It reads those or the candidates,
+/// whichever are fewer.
+fn add_range(
+    column: &Column<u64>,
+    ordinals: Range<usize>,
+    within: &BitSet,
+    out: &mut BitSet,
+    work: &mut Work<'_>,
+) -> Result {
+    let in_range = column.documents(ordinals.clone());
+    let is_narrow = in_range.len() <= within.words().len();
+    let candidates = if is_narrow { usize::MAX } else { within.len() };
+    work.spend(300 + 3 * in_range.len().min(candidates))?;
+    // Whether a document passes is hard to predict, so it does not decide a branch.
+    if in_range.len() <= candidates {
+        in_range.for_each(|id| out.insert_if(id, within.contains(id)));
+    } else {
+        for id in within.iter() {
+            column
+                .ordinals(id)
+                .for_each(|it| out.insert_if(id, it.wrapping_sub(ordinals.start) < ordinals.len()));
+        }
     }
+    Ok(())
+}
 
-    fn in_range(
-        &mut self,
-        vector: usize,
-        radius: f64,
-        within: &RoaringBitmap,
-        work: &mut Work<'_>,
-    ) -> Result<RoaringBitmap> {
-        let (vectors, probe) = self.probe(vector);
-        let (radius, has_alias) =
-            (probe.rounded(radius), self.query.vectors[vector].alias.is_some());
-        filter(within, work, |id, work| {
-            let distance = vectors.distance(id, &probe, work)?.filter(|it| *it <= radius);
-            self.distances[vector].extend(distance.filter(|_| has_alias).map(|it| (id, it)));
-            Ok(distance.is_some())
-        })
+fn add_circle(
+    column: &Column<u64>,
+    circle: &Circle,
+    within: &BitSet,
+    out: &mut BitSet,
+    work: &mut Work<'_>,
+) -> Result {
+    // The locations near the edge of a large circle are about this many.
+    if within.len() <= 4 * column.values.len().isqrt() {
+        for id in within.iter() {
+            for value in column.of(id) {
+                work.spend(DISTANCE_NS)?;
+                out.insert_if(id, circle.contains(value));
+            }
+        }
+        return Ok(());
     }
-
-    /// Applies the `KNN` clause to the documents that have passed all filters.
-    pub fn nearest(
-        &mut self,
-        nearest: Nearest,
-        candidates: &RoaringBitmap,
-        work: &mut Work<'_>,
-    ) -> Result<RoaringBitmap> {
-        let (vectors, probe) = self.probe(nearest.vector);
-        let key_of = |id| &*self.index.document(id).key;
-        let clause = &self.query.vectors[nearest.vector];
-        let candidates = vectors.narrow(clause, nearest.count, candidates, work)?;
-        let mut found = vectors.nearest(&probe, nearest.count, &candidates, key_of, work)?;
-        found.sort_unstable_by_key(|(id, _)| *id);
-        let ids = found.iter().map(|(id, _)| *id).collect();
-        self.distances[nearest.vector] = found;
-        Ok(ids)
+    let mut ranges = Vec::new();
+    circle.select(&column.values, 0..column.values.len(), &mut ranges, work)?;
+    for documents in ranges.into_iter().map(|ordinals| column.documents(ordinals)) {
+        work.spend(3 * documents.len())?;
+        documents.for_each(|id| out.insert_if(id, within.contains(id)));
     }
+    Ok(())
 }
 
 /// Ranks the children of an intersection. It must not depend on the data, because the order decides
@@ -224,64 +228,5 @@ fn cost(node: &Node) -> u8 {
         }
         Node::Not(child) | Node::Weighted(_, child) => cost(child),
         Node::Optional(_) => 4,
-    }
-}
-
-/// The positions at which each of several nodes occurs in one document.
-pub(super) struct Positions {
-    /// The node of each query term, in ascending order.
-    nodes: Vec<(usize, usize)>,
-    /// Each in ascending order.
-    lists: Vec<Vec<usize>>,
-}
-
-impl Positions {
-    pub fn new(nodes: &[Node]) -> Self {
-        let terms = |(position, node): (usize, &Node)| {
-            node.terms().into_iter().map(move |it| (it, position))
-        };
-        Positions {
-            nodes: nodes.iter().enumerate().flat_map(terms).collect(),
-            lists: vec![Vec::new(); nodes.len()],
-        }
-    }
-
-    pub fn load(&mut self, hits: &[Hit], work: &mut Work<'_>) -> Result {
-        work.spend(10 * self.lists.len())?;
-        self.lists.iter_mut().for_each(Vec::clear);
-        for hit in hits {
-            work.spend(10)?;
-            if let Ok(found) = self.nodes.binary_search_by_key(&hit.term, |it| it.0) {
-                self.lists[self.nodes[found].1].push(hit.position);
-            }
-        }
-        Ok(())
-    }
-
-    /// The lists of the nodes that occur. Other nodes, such as filters, have no position.
-    pub fn lists(&self) -> impl Iterator<Item = &[usize]> {
-        self.lists.iter().filter(|list| !list.is_empty()).map(Vec::as_slice)
-    }
-
-    fn satisfy(&self, proximity: Proximity, work: &mut Work<'_>) -> Result<bool> {
-        let count = self.lists().count();
-        let span_max = proximity.slop.unwrap_or(usize::MAX).saturating_add(count.saturating_sub(1));
-        let from =
-            |list: &[usize], min: usize| list.get(list.partition_point(|it| *it < min)).copied();
-        for start in self.lists().take(if proximity.is_in_order { 1 } else { count }).flatten() {
-            work.spend(5 * self.lists.len())?;
-            let is_near = |position: usize| position - start <= span_max;
-            let is_satisfied = if proximity.is_in_order {
-                let mut rest = self.lists().skip(1);
-                rest.try_fold(*start, |previous, list| from(list, previous + 1))
-                    .is_some_and(is_near)
-            } else {
-                self.lists().all(|list| from(list, *start).is_some_and(is_near))
-            };
-            if is_satisfied {
-                return Ok(true);
-            }
-        }
-        Ok(count == 0)
     }
 }

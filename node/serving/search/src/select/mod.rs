@@ -4,25 +4,34 @@
 //! [`Selection`]. Running that gives [`Matches`]: the documents, with their scores and distances.
 
 mod evaluate;
+mod fuzzy;
+mod geo;
+mod positions;
 mod score;
-mod tags;
+mod statistics;
 mod terms;
+mod vectors;
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use quoris_resp::{excerpt, parse_i64};
 use quoris_types::SlotSet;
-use roaring::RoaringBitmap;
 
 use self::evaluate::Evaluator;
 pub(crate) use self::score::Scorer;
 use self::score::{SCORERS, Scoring};
-pub use self::terms::Statistics;
-pub(crate) use self::terms::Terms;
+pub use self::statistics::Statistics;
+use self::terms::{Terms, stem_names};
+use self::vectors::VectorSearch;
 use crate::arguments::{Arguments, lookup};
+use crate::bit_set::{BitSet, Ranks};
 use crate::definition::Definition;
 use crate::error::{Error, Result, invalid};
-use crate::index::{DocumentId, Index};
+use crate::index::Index;
 use crate::query::{self, Query, Syntax};
-use crate::request::{Documents, Execution};
+use crate::request::Execution;
+use crate::segment::{DocumentId, Segment, Visible};
 use crate::text::Language;
 use crate::work::Work;
 
@@ -107,20 +116,22 @@ impl<'a> Options<'a> {
         Ok(())
     }
 
-    /// Parses the query. `is_scored` says whether the caller will ask for [scores](Matches::score).
+    /// Parses the query. `is_scored` says whether the caller will ask for [scores](Matches::scores).
     pub fn finish(
         self,
         definition: &Definition,
         query: &[u8],
         is_scored: bool,
     ) -> Result<Selection> {
+        let query = query::parse(definition, query, &self.syntax)?;
         Ok(Selection {
-            query: query::parse(definition, query, &self.syntax)?,
+            stem_names: stem_names(&query, self.language.unwrap_or(definition.language)),
+            has_scored_terms: !(query.root.terms().is_empty() && query.scored_tags().is_empty()),
+            query,
             dialect: self.syntax.dialect,
             timeout_ms: self.timeout_ms,
             scorer: self.scorer,
             is_scored,
-            language: self.language.unwrap_or(definition.language),
             keys: self.keys.map(|keys| keys.iter().map(|key| key.to_vec()).collect()),
             tanh_factor: self.tanh_factor as f64,
             payload: self.payload.map(Vec::from),
@@ -136,7 +147,8 @@ pub(crate) struct Selection {
     pub timeout_ms: Option<u64>,
     pub scorer: Scorer,
     pub is_scored: bool,
-    language: Language,
+    has_scored_terms: bool,
+    stem_names: Vec<Vec<u8>>,
     /// `INKEYS`
     keys: Option<Vec<Vec<u8>>>,
     tanh_factor: f64,
@@ -145,9 +157,7 @@ pub(crate) struct Selection {
 
 impl Selection {
     fn scores_terms(&self) -> bool {
-        self.is_scored
-            && self.scorer.reads_terms()
-            && !(self.query.root.terms().is_empty() && self.query.scored_tags().is_empty())
+        self.is_scored && self.scorer.reads_terms() && self.has_scored_terms
     }
 
     pub fn needs_statistics(&self) -> bool {
@@ -165,7 +175,12 @@ impl Selection {
         slots: &SlotSet,
         work: &mut Work<'_>,
     ) -> Result<Statistics> {
-        Terms::expand(index, self, work)?.statistics(index, &self.query, slots, work)
+        let (mut statistics, mut members) = (Statistics::default(), 0);
+        for segment in index.segments() {
+            let terms = Terms::expand(index.definition(), segment, self, &mut members, work)?;
+            terms.count(&segment.visible(slots, work)?, &mut statistics, work)?;
+        }
+        Ok(statistics)
     }
 
     /// Finds the matches in the slots of `execution`. With `KNN`, they are the nearest of this shard,
@@ -175,75 +190,159 @@ impl Selection {
         index: &'a Index,
         execution: &mut Execution<'a>,
     ) -> Result<Matches<'a>> {
-        let Execution { slots, statistics, documents, ref mut work } = *execution;
-        let terms = Terms::expand(index, self, work)?;
-        let mut evaluator = Evaluator::new(index, self, &terms);
-        let mut ids = match &self.keys {
-            None => evaluator.evaluate(&self.query.root, index.indexed(), work)?,
-            Some(keys) => {
-                let mut listed = RoaringBitmap::new();
-                for key in keys {
-                    work.spend(300)?;
-                    listed.extend(index.id_of(key));
-                }
-                evaluator.evaluate(&self.query.root, &(listed & index.indexed()), work)?
+        let (Execution { slots, statistics, work, .. }, query) = (execution, &self.query);
+        let definition = &**index.definition();
+        let vectors = query.vectors.iter().map(|clause| VectorSearch::new(index, clause, work));
+        let vectors = &vectors.collect::<Result<Vec<_>>>()?;
+        let mut statistics = statistics.map_or_else(Cow::default, Cow::Borrowed);
+        let (mut segments, mut members) = (Vec::new(), 0);
+        for segment in index.segments() {
+            work.spend(500 + 10 * query.groups)?;
+            let visible = segment.visible(slots, work)?;
+            let mut matches = SegmentMatches {
+                segment,
+                documents: BitSet::default(),
+                terms: Terms::expand(definition, segment, self, &mut members, work)?,
+                groups: vec![BitSet::default(); query.groups],
+                distances: vec![Vec::new(); query.vectors.len()],
+            };
+            if let (true, Cow::Owned(own)) = (self.needs_statistics(), &mut statistics) {
+                matches.terms.count(&visible, own, work)?;
             }
-        };
-        ids = index.restrict(ids, slots, work)?;
-        if let Some(nearest) = self.query.nearest {
-            ids = evaluator.nearest(nearest, &ids, work)?;
+            let within = self.candidates(segment, visible, work)?;
+            let mut evaluator =
+                Evaluator { definition, selection: self, vectors, matches: &mut matches };
+            matches.documents = evaluator.evaluate(&query.root, &within, work)?;
+            segments.extend(Some(matches).filter(|matches| !matches.documents.is_empty()));
         }
-        let Evaluator { distances, groups, .. } = evaluator;
-        let scoring = match statistics {
-            _ if !self.scores_terms() => None,
-            Some(statistics) => Some(Scoring::new(index, self, terms, groups, statistics, work)?),
-            None => {
-                let statistics = terms.statistics(index, &self.query, slots, work)?;
-                Some(Scoring::new(index, self, terms, groups, &statistics, work)?)
-            }
-        };
-        Ok(Matches { ids, index, selection: self, documents, distances, scoring })
+        if let Some(nearest) = query.nearest {
+            vectors[nearest.vector].keep_nearest(
+                nearest.vector,
+                nearest.count,
+                &mut segments,
+                work,
+            )?;
+            segments.retain(|matches| !matches.documents.is_empty());
+        }
+        Ok(Matches { segments, index, selection: self, statistics })
+    }
+
+    /// Applies `INKEYS`.
+    fn candidates<'a>(
+        &self,
+        segment: &Segment,
+        visible: Visible<'a>,
+        work: &mut Work<'_>,
+    ) -> Result<Cow<'a, BitSet>> {
+        let Some(keys) = &self.keys else { return Ok(visible.documents) };
+        work.spend(300 * keys.len())?;
+        let listed = keys.iter().filter_map(|key| segment.find(key));
+        Ok(Cow::Owned(listed.filter(|id| visible.documents.contains(*id)).collect()))
     }
 }
 
 /// The result of a [`Selection`] on one shard.
 pub(crate) struct Matches<'a> {
-    pub ids: RoaringBitmap,
+    /// Those with any match.
+    pub segments: Vec<SegmentMatches<'a>>,
     index: &'a Index,
     selection: &'a Selection,
-    documents: Documents<'a>,
-    /// For each vector clause, in ascending order of the IDs.
-    distances: Vec<Vec<(DocumentId, f64)>>,
-    scoring: Option<Scoring<'a>>,
+    statistics: Cow<'a, Statistics>,
 }
 
-impl Matches<'_> {
+pub(crate) struct SegmentMatches<'a> {
+    pub segment: &'a Segment,
+    pub documents: BitSet,
+    terms: Terms<'a>,
+    /// The matches of each group, if they are needed for scores.
+    groups: Vec<BitSet>,
+    /// For each vector clause, in ascending order of the documents.
+    distances: Vec<Vec<(DocumentId, f64)>>,
+}
+
+/// The scores of a segment's matches.
+pub(crate) enum Scores {
+    Equal(f64),
+    /// In the order of their numbers.
+    Each(Vec<f64>),
+}
+
+impl Scores {
+    /// `rank` is the number of matches before the document.
+    #[inline]
+    pub fn get(&self, rank: usize) -> f64 {
+        match self {
+            Scores::Equal(score) => *score,
+            Scores::Each(scores) => scores[rank],
+        }
+    }
+}
+
+impl SegmentMatches<'_> {
     /// The distance of a match in a vector clause, unless it does not satisfy that clause.
     pub fn distance(&self, vector: usize, id: DocumentId) -> Option<f64> {
         let distances = &self.distances[vector];
         distances.binary_search_by_key(&id, |it| it.0).ok().map(|position| distances[position].1)
     }
+}
 
-    /// Whether all matches have the same score.
-    pub fn scores_are_equal(&self) -> bool {
-        self.scoring.is_none()
-            && self.selection.scorer != Scorer::Hamming
-            && self.index.definition().score_field.is_none()
+impl<'a> Matches<'a> {
+    /// Without text terms and tags, a score is that of the document itself. It is 0 if the selection
+    /// is not scored. For [`Scorer::Bm25Normalized`], the coordinator must divide it by the greatest of
+    /// all shards.
+    pub fn scores(&self, matches: &SegmentMatches<'_>, work: &mut Work<'_>) -> Result<Scores> {
+        let (definition, selection, segment) =
+            (self.index.definition(), self.selection, matches.segment);
+        if selection.scores_terms() {
+            return Scoring::new(definition, selection, &self.statistics, matches)
+                .run(work)
+                .map(Scores::Each);
+        }
+        let payloads = definition.payload_field.as_ref().zip(selection.payload.as_ref());
+        let scores: Result<_> = match (selection.scorer, payloads) {
+            _ if !selection.is_scored => return Ok(Scores::Equal(0.0)),
+            (Scorer::Hamming, None) => return Ok(Scores::Equal(0.0)),
+            (Scorer::Hamming, Some((source, theirs))) => (matches.documents.iter())
+                .map(|id| {
+                    let document = self.index.document(segment, id, work)?;
+                    let ours = work.read(document, |meter| source.first(document, meter))?;
+                    Ok(ours.map_or(0.0, |ours| score::hamming(&ours, theirs)))
+                })
+                .collect(),
+            _ if definition.score_field.is_none() => return Ok(Scores::Equal(definition.score)),
+            _ => matches
+                .documents
+                .iter()
+                .map(|id| work.spend(20).map(|()| segment.record(id).score))
+                .collect(),
+        };
+        scores.map(Scores::Each)
     }
 
-    /// The score of a match. Without text terms and tags, it is that of the document itself. For
-    /// [`Scorer::Bm25Normalized`], the coordinator must divide it by the greatest of all shards.
-    pub fn score(&mut self, id: DocumentId, work: &mut Work<'_>) -> Result<f64> {
-        let document = self.index.document(id);
-        if self.selection.scorer == Scorer::Hamming {
-            let source = self.index.definition().payload_field.as_ref();
-            let Some((source, document)) = source.zip((self.documents)(&document.key)) else {
-                return Ok(0.0);
-            };
-            let payload = work.read(document, |meter| source.first(document, meter))?;
-            let payloads = payload.zip(self.selection.payload.as_ref());
-            return Ok(payloads.map_or(0.0, |(ours, theirs)| score::hamming(&ours, theirs)));
+    /// Returns the words and stems by which each document matches, in the order of the query.
+    /// `documents` are among the matches.
+    pub fn matched_words(
+        &self,
+        matches: &SegmentMatches<'a>,
+        documents: &BitSet,
+        work: &mut Work<'_>,
+    ) -> Result<Vec<Vec<&'a [u8]>>> {
+        let ranks = Ranks::new(documents);
+        let (mut words, mut count) = (vec![Vec::new(); ranks.len()], 0);
+        for (member, postings) in
+            (0..self.selection.query.terms.len()).flat_map(|it| matches.terms.postings(it))
+        {
+            postings.for_each(documents, |id, _| {
+                words[ranks.of(id)].push(member.word());
+                count += 1;
+            });
+            work.spend(postings.cost_ns() + 20 * count)?;
+            work.hold(std::mem::take(&mut count) * size_of::<&[u8]>())?;
         }
-        self.scoring.as_mut().map_or(Ok(document.score), |scoring| scoring.score(id, work))
+        for words in &mut words {
+            let mut seen = BTreeSet::new();
+            words.retain(|word| seen.insert(*word));
+        }
+        Ok(words)
     }
 }

@@ -4,17 +4,22 @@
 //! clause. Unions and intersections add the scores of their matching children. Other clauses only
 //! filter. A word counts with the weight of its field, its stem at most once, and a tag once.
 //!
+//! The scores of a segment's matches are one array, to which each term adds its part. The order of a
+//! sum affects its rounding, so the terms come in the same order in every segment.
+//!
 //! Source: <https://redis.io/docs/latest/develop/ai/search-and-query/advanced-concepts/scoring/>.
+#![expect(clippy::inline_always, reason = "only inlined code uses the selected CPU features")]
 
-use roaring::RoaringBitmap;
+use fearless_simd::{Level, dispatch};
 
-use super::Selection;
-use super::evaluate::Positions;
-use super::tags::Alternatives;
-use super::terms::{Hit, Statistics, Terms};
+use super::positions::{for_each_document, slop};
+use super::terms::Member;
+use super::{SegmentMatches, Selection, Statistics};
+use crate::bit_set::{BitSet, Ranks};
+use crate::definition::{Definition, FieldKind};
 use crate::error::Result;
-use crate::index::{DocumentId, GAP, Index};
 use crate::query::{Group, Node};
+use crate::segment::{DocumentId, Postings};
 use crate::work::Work;
 
 /// The parameters of BM25. Redis has `k1` in single precision.
@@ -60,193 +65,289 @@ impl Scorer {
             _ => libm::log(1.0 + (documents - frequency + 0.5) / (frequency + 0.5)),
         }
     }
-
-    fn combine(self, left: f64, right: f64) -> f64 {
-        if self == Scorer::DisjunctionMax { left.max(right) } else { left + right }
-    }
 }
 
-/// A tag clause that adds to scores.
-struct ScoredTags<'a> {
-    clause: usize,
-    alternatives: Alternatives<'a>,
-    /// For each alternative.
-    inverse_frequencies: Vec<f64>,
+/// The score of one word, stem or tag in a document is `factor * frequency`, divided by
+/// `saturation * frequency + constant + per_length * length`.
+#[derive(Clone, Copy)]
+struct Formula {
+    factor: f64,
+    saturation: f64,
+    constant: f64,
+    per_length: f64,
 }
 
 pub(super) struct Scoring<'a> {
-    index: &'a Index,
+    definition: &'a Definition,
     selection: &'a Selection,
-    terms: Terms,
-    groups: Vec<RoaringBitmap>,
-    /// For each expansion.
-    inverse_frequencies: Vec<f64>,
-    average_length: f64,
-    /// The children of the root, whose distances lower some scores.
-    positions: Positions,
-    hits: Vec<Hit>,
-    /// The weighted frequency of each expansion. It is `None` between two documents.
-    frequencies: Vec<Option<f64>>,
-    /// The expansions, or the alternatives of a tag clause, that occur in the current document.
-    found: Vec<usize>,
-    /// For each query term, in the current document.
-    term_scores: Vec<f64>,
-    tags: Vec<ScoredTags<'a>>,
-    /// For each tag clause, in the current document.
-    tag_scores: Vec<f64>,
+    statistics: &'a Statistics,
+    matches: &'a SegmentMatches<'a>,
+    ranks: Ranks<'a>,
+    /// The weighted frequency of an expansion with several members, by rank. It is zero between two.
+    frequencies: Vec<f64>,
+    level: Level,
 }
 
 impl<'a> Scoring<'a> {
     pub fn new(
-        index: &'a Index,
+        definition: &'a Definition,
         selection: &'a Selection,
-        terms: Terms,
-        groups: Vec<RoaringBitmap>,
-        statistics: &Statistics,
-        work: &mut Work<'_>,
-    ) -> Result<Self> {
-        let query = &selection.query;
-        let inverse = |count| selection.scorer.inverse_frequency(statistics.documents(), count);
-        let mut tags = Vec::new();
-        for clause in query.scored_tags() {
-            let inverse_frequencies = (0..query.tags[clause].patterns.len()).map(|alternative| {
-                work.spend(200)?;
-                Ok(inverse(statistics.tag_frequency(query, clause, alternative)))
-            });
-            let inverse_frequencies = inverse_frequencies.collect::<Result<_>>()?;
-            let alternatives = Alternatives::new(index, &query.tags[clause], work)?;
-            tags.push(ScoredTags { clause, alternatives, inverse_frequencies });
-        }
-        let frequencies = terms.expansions.iter().map(|expansion| statistics.frequency(expansion));
-        let positions = match &query.root {
-            Node::And(Group { children, .. }) | Node::Or(children) => Positions::new(children),
-            _ => Positions::new(&[]),
-        };
-        Ok(Scoring {
-            index,
+        statistics: &'a Statistics,
+        matches: &'a SegmentMatches<'a>,
+    ) -> Self {
+        let ranks = Ranks::new(&matches.documents);
+        Scoring {
+            definition,
             selection,
-            inverse_frequencies: frequencies.map(inverse).collect(),
-            frequencies: vec![None; terms.expansions.len()],
-            found: Vec::new(),
-            terms,
-            groups,
-            average_length: statistics.average_length(),
-            positions,
-            hits: Vec::new(),
-            term_scores: vec![0.0; query.terms.len()],
-            tags,
-            tag_scores: vec![0.0; query.tags.len()],
+            statistics,
+            matches,
+            ranks,
+            frequencies: Vec::new(),
+            level: Level::new(),
+        }
+    }
+
+    /// Returns the scores of the matches, in the order of their numbers.
+    pub fn run(mut self, work: &mut Work<'_>) -> Result<Vec<f64>> {
+        let (Selection { scorer, query, tanh_factor, .. }, matches) =
+            (self.selection, self.matches);
+        let (SegmentMatches { segment, documents, .. }, len) = (matches, self.ranks.len());
+        work.spend(2 * documents.cost_ns() + len)?;
+        let mut scores = vec![0.0; len];
+        self.add(&query.root, 1.0, documents, &mut scores, work)?;
+        match (scorer, &self.definition.score_field) {
+            (Scorer::DisjunctionMax, _) => {}
+            (_, None) => scores.iter_mut().for_each(|score| *score *= self.definition.score),
+            (_, Some(_)) => {
+                work.spend(20 * len)?;
+                scores
+                    .iter_mut()
+                    .zip(documents.iter())
+                    .for_each(|(it, id)| *it *= segment.record(id).score);
+            }
+        }
+        if let Scorer::Bm25Legacy | Scorer::TfIdf | Scorer::TfIdfByLength = scorer {
+            self.divide(&mut scores, work)?;
+        } else if *scorer == Scorer::Bm25Tanh {
+            work.spend(20 * len)?;
+            scores.iter_mut().for_each(|score| *score = libm::tanh(*score / tanh_factor));
+        }
+        scores.iter_mut().for_each(|score| *score = if score.is_nan() { 0.0 } else { *score });
+        Ok(scores)
+    }
+
+    /// Lowers the scores by the distances between the children of the root, and by the size of the
+    /// document.
+    fn divide(&self, scores: &mut [f64], work: &mut Work<'_>) -> Result {
+        let SegmentMatches { segment, documents, terms, .. } = self.matches;
+        let clauses = match &self.selection.query.root {
+            Node::And(Group { children, .. }) | Node::Or(children) => &children[..],
+            _ => &[],
+        };
+        for_each_document(terms, clauses, documents, work, &mut |id, lists, work| {
+            let size = match self.selection.scorer {
+                Scorer::TfIdf => segment.tables.facts[id as usize].greatest_frequency,
+                Scorer::TfIdfByLength => segment.tables.lengths[id as usize],
+                _ => 1.0,
+            };
+            // A document can match by a tag without having any words.
+            if size > 0.0 {
+                scores[self.ranks.of(id)] /= slop(lists, work)? * f64::from(size);
+            }
+            Ok(())
         })
     }
 
-    pub fn score(&mut self, id: DocumentId, work: &mut Work<'_>) -> Result<f64> {
-        let (scorer, document) = (self.selection.scorer, self.index.document(id));
-        let length = f64::from(document.length);
-        self.terms.find_hits(self.index, id, &mut self.hits, work)?;
-        work.spend(50 + 10 * self.term_scores.len())?;
-        let divisor = match scorer {
-            Scorer::Bm25Legacy => self.slop(work)?,
-            Scorer::TfIdf => self.slop(work)? * self.greatest_frequency(id, work)?,
-            Scorer::TfIdfByLength => self.slop(work)? * length,
-            _ => 1.0,
-        };
-        // A document can match by a tag without having any words.
-        let divisor = if divisor > 0.0 { divisor } else { 1.0 };
-        let average_length = self.average_length;
-        let score_of = |frequency: f64, inverse_frequency: f64| {
-            let product = frequency * inverse_frequency;
-            match scorer {
-                Scorer::DisjunctionMax => frequency,
-                Scorer::TfIdf | Scorer::TfIdfByLength => product,
-                Scorer::Bm25Legacy => {
-                    product / (frequency + K1 * (1.0 - LEGACY_B + LEGACY_B * average_length))
-                }
-                _ => {
-                    product * (K1 + 1.0)
-                        / (frequency + K1 * (1.0 - B + B * length / average_length))
-                }
-            }
-        };
-
-        self.term_scores.fill(0.0);
-        self.found.clear();
-        for hit in &self.hits {
-            work.spend(10)?;
-            let is_stem = self.terms.expansions[hit.expansion].is_stem();
-            let frequency = self.frequencies[hit.expansion].get_or_insert_with(|| {
-                self.found.push(hit.expansion);
-                0.0
-            });
-            *frequency += if is_stem { hit.weight.min(1.0) } else { hit.weight };
-        }
-        // The order of a sum affects its rounding, and must be the same on every shard.
-        self.found.sort_unstable();
-        for &expansion in &self.found {
-            let term = self.terms.expansions[expansion].term;
-            let frequency = self.frequencies[expansion].take().expect("it occurs");
-            let score = score_of(frequency, self.inverse_frequencies[expansion]);
-            self.term_scores[term] = scorer.combine(self.term_scores[term], score);
-        }
-        for ScoredTags { clause, alternatives, inverse_frequencies } in &self.tags {
-            alternatives.find(id, &mut self.found, work)?;
-            let parts = self.found.iter().map(|found| score_of(1.0, inverse_frequencies[*found]));
-            self.tag_scores[*clause] = parts.fold(0.0, |left, right| scorer.combine(left, right));
-        }
-
-        let sum = self.node_score(&self.selection.query.root, id);
-        let score = match scorer {
-            Scorer::DisjunctionMax => sum,
-            Scorer::Bm25Tanh => libm::tanh(sum * document.score / self.selection.tanh_factor),
-            _ => sum * document.score / divisor,
-        };
-        Ok(if score.is_nan() { 0.0 } else { score })
-    }
-
-    fn node_score(&self, node: &Node, id: DocumentId) -> f64 {
+    /// Combines `scores` with those of a node, for the matches in `within`.
+    fn add(
+        &mut self,
+        node: &Node,
+        weight: f64,
+        within: &BitSet,
+        scores: &mut [f64],
+        work: &mut Work<'_>,
+    ) -> Result {
+        let SegmentMatches { terms, groups, .. } = self.matches;
         match node {
-            Node::Term(term) => self.term_scores[*term],
-            Node::Tags(clause) => self.tag_scores[*clause],
-            Node::And(group) if self.groups[group.number].contains(id) => {
-                group.children.iter().fold(0.0, |sum, child| sum + self.node_score(child, id))
+            Node::Term(term) => (terms.expansions(*term)).try_for_each(|members| {
+                self.add_expansion((*term, members), weight, within, scores, work)
+            }),
+            Node::Tags(clause) if self.selection.query.nearest.is_none() => {
+                self.add_tags(*clause, weight, within, scores, work)
+            }
+            Node::And(group) => {
+                work.spend(within.cost_ns())?;
+                let within = &within.intersection(&groups[group.number]);
+                if within.is_empty() {
+                    Ok(())
+                } else if self.selection.scorer == Scorer::DisjunctionMax {
+                    self.add_sum(&group.children, weight, within, scores, work)
+                } else {
+                    group
+                        .children
+                        .iter()
+                        .try_for_each(|child| self.add(child, weight, within, scores, work))
+                }
             }
             Node::Or(children) => {
-                let scores = children.iter().map(|child| self.node_score(child, id));
-                scores.fold(0.0, |left, right| self.selection.scorer.combine(left, right))
+                children.iter().try_for_each(|child| self.add(child, weight, within, scores, work))
             }
-            Node::Optional(child) => self.node_score(child, id),
-            Node::Weighted(weight, child) => weight * self.node_score(child, id),
-            _ => 0.0,
+            Node::Optional(child) => self.add(child, weight, within, scores, work),
+            Node::Weighted(factor, child) => self.add(child, weight * factor, within, scores, work),
+            _ => Ok(()),
         }
     }
 
-    /// The Euclidean norm of the least distances between consecutive terms, rounded down; at least 1.
-    fn slop(&mut self, work: &mut Work<'_>) -> Result<f64> {
-        self.positions.load(&self.hits, work)?;
-        let pairs = self.positions.lists().zip(self.positions.lists().skip(1));
-        let squares = pairs.map(|(left, right)| {
-            work.spend(20 * left.len())?;
-            let nearest = |position: &usize| {
-                let after = right.partition_point(|it| it < position);
-                let neighbors = right[after.saturating_sub(1)..].iter().take(2);
-                neighbors.map(|it| it.abs_diff(*position)).min()
+    /// `DISMAX` keeps the greatest score everywhere but in an intersection.
+    fn add_sum(
+        &mut self,
+        children: &[Node],
+        weight: f64,
+        within: &BitSet,
+        scores: &mut [f64],
+        work: &mut Work<'_>,
+    ) -> Result {
+        let mut sums = vec![0.0; scores.len()];
+        for child in children {
+            work.spend(scores.len())?;
+            let mut parts = vec![0.0; scores.len()];
+            self.add(child, weight, within, &mut parts, work)?;
+            sums.iter_mut().zip(parts).for_each(|(sum, part)| *sum += part);
+        }
+        scores.iter_mut().zip(sums).for_each(|(score, sum)| *score = score.max(sum));
+        Ok(())
+    }
+
+    fn formula(&self, clause: usize, name: &[u8], weight: f64) -> Formula {
+        let (scorer, statistics) = (self.selection.scorer, self.statistics);
+        let (documents, average_length) = (statistics.documents(), statistics.average_length());
+        let factor =
+            weight * scorer.inverse_frequency(documents, statistics.frequency(clause, name));
+        let linear = Formula { factor, saturation: 0.0, constant: 1.0, per_length: 0.0 };
+        match scorer {
+            Scorer::DisjunctionMax => Formula { factor: weight, ..linear },
+            Scorer::TfIdf | Scorer::TfIdfByLength => linear,
+            Scorer::Bm25Legacy => {
+                let constant = K1 * (1.0 - LEGACY_B + LEGACY_B * average_length);
+                Formula { saturation: 1.0, constant, ..linear }
+            }
+            _ => Formula {
+                factor: factor * (K1 + 1.0),
+                saturation: 1.0,
+                constant: K1 * (1.0 - B),
+                per_length: K1 * B / average_length,
+            },
+        }
+    }
+
+    #[inline(always)]
+    fn add_part(&self, formula: Formula, id: DocumentId, frequency: f64, scores: &mut [f64]) {
+        let Formula { factor, saturation, constant, per_length } = formula;
+        let length = f64::from(self.matches.segment.tables.lengths[id as usize]);
+        let part = factor * frequency / (saturation * frequency + constant + per_length * length);
+        let score = &mut scores[self.ranks.of(id)];
+        *score = if self.selection.scorer == Scorer::DisjunctionMax {
+            score.max(part)
+        } else {
+            *score + part
+        };
+    }
+
+    /// Adds the parts of the documents of `postings`, whose `frequency` is given by their index.
+    #[inline(always)]
+    fn add_postings(
+        &self,
+        formula: Formula,
+        (postings, frequency): (&Postings<'_>, impl Fn(usize) -> f64),
+        within: &BitSet,
+        scores: &mut [f64],
+        work: &mut Work<'_>,
+    ) -> Result {
+        work.spend(150 + postings.cost_ns() + 2 * postings.len.min(scores.len()))?;
+        // Counting bits is much faster with an instruction that not every CPU has.
+        dispatch!(self.level, _ => postings.for_each(within, #[inline(always)] |id, index| {
+            self.add_part(formula, id, frequency(index), scores);
+        }));
+        Ok(())
+    }
+
+    fn add_expansion(
+        &mut self,
+        (term, members): (usize, &[Member<'_>]),
+        weight: f64,
+        within: &BitSet,
+        scores: &mut [f64],
+        work: &mut Work<'_>,
+    ) -> Result {
+        let (formula, fields) =
+            (self.formula(term, members[0].name, weight), &self.definition.fields);
+        let searched = || {
+            self.matches.terms.searched(term, members).map(|(member, postings)| {
+                let FieldKind::Text { weight } = fields[member.field].kind else {
+                    unreachable!("it has words")
+                };
+                (if member.is_stem() { weight.min(1.0) } else { weight }, postings)
+            })
+        };
+        if members.len() == 1 {
+            return searched().try_for_each(|(weight, postings)| {
+                let frequency = |index| weight * postings.frequency(index) as f64;
+                self.add_postings(formula, (&postings, frequency), within, scores, work)
+            });
+        }
+        let mut frequencies = std::mem::take(&mut self.frequencies);
+        frequencies.resize(scores.len(), 0.0);
+        for (weight, postings) in searched() {
+            work.spend(2 * postings.cost_ns() + 6 * postings.len.min(scores.len()))?;
+            dispatch!(self.level, _ => postings.for_each(within, #[inline(always)] |id, index| {
+                frequencies[self.ranks.of(id)] += weight * postings.frequency(index) as f64;
+            }));
+        }
+        for (_, postings) in searched() {
+            // A later member finds a frequency of zero, which adds nothing.
+            dispatch!(self.level, _ => postings.for_each(within, #[inline(always)] |id, _| {
+                self.add_part(formula, id, std::mem::take(&mut frequencies[self.ranks.of(id)]), scores);
+            }));
+        }
+        self.frequencies = frequencies;
+        Ok(())
+    }
+
+    fn add_tags(
+        &self,
+        clause: usize,
+        weight: f64,
+        within: &BitSet,
+        scores: &mut [f64],
+        work: &mut Work<'_>,
+    ) -> Result {
+        let terms = &self.matches.terms;
+        for (alternative, pattern) in self.selection.query.tags[clause].patterns.iter().enumerate()
+        {
+            let formula = || {
+                let (clause, name) = terms.tag_name(clause, alternative);
+                self.formula(clause, &name, weight)
             };
-            let distance = left.iter().filter_map(nearest).min().unwrap_or(0) as f64;
-            Ok(distance * distance)
-        });
-        Ok(squares.sum::<Result<f64>>()?.sqrt().floor().max(1.0))
-    }
-
-    /// The weighted frequency of the most frequent word of a document.
-    fn greatest_frequency(&self, id: DocumentId, work: &mut Work<'_>) -> Result<f64> {
-        let mut words = Vec::new();
-        for (field, weight) in self.index.definition().text_fields() {
-            let terms = self.index.terms(id, field).iter().filter(|term| **term != GAP);
-            words.extend(terms.map(|term| (self.index.dictionary(field).key(*term), weight)));
+            let mut found = BitSet::default();
+            terms.for_each_tag(clause, alternative, work, |postings, work| {
+                if pattern.is_literal() {
+                    return self.add_postings(
+                        formula(),
+                        (&postings, |_| 1.0),
+                        within,
+                        scores,
+                        work,
+                    );
+                }
+                work.spend(postings.cost_ns()).map(|()| postings.add_to(within, &mut found))
+            })?;
+            if !found.is_empty() {
+                let formula = formula();
+                work.spend(found.cost_ns() + 5 * found.len())?;
+                found.iter().for_each(|id| self.add_part(formula, id, 1.0, scores));
+            }
         }
-        work.spend(100 * words.len())?;
-        words.sort_by_key(|(word, _)| *word);
-        let runs = words.chunk_by(|left, right| left.0 == right.0);
-        Ok(runs.map(|run| run.iter().map(|(_, weight)| weight).sum()).fold(0.0, f64::max))
+        Ok(())
     }
 }
 

@@ -13,8 +13,6 @@ use super::VectorSchema;
 
 /// The bytes of one SIMD vector.
 const BLOCK_BYTES: usize = 64;
-/// A scan reads vectors that are stored one after another, and requests memory this far ahead.
-const PREFETCH_BYTES: usize = 8192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Element {
@@ -99,7 +97,7 @@ fn from_half(bits: u32) -> f32 {
 
 /// The vector of a query.
 #[derive(Debug)]
-pub(crate) struct Probe {
+pub(super) struct Probe {
     schema: VectorSchema,
     level: Level,
     /// Little-endian `f64` values for `FLOAT64`, and otherwise `f32` values.
@@ -188,7 +186,6 @@ fn sum_blocks<S: Simd>(simd: S, metric: Metric, probe: &[u8], vector: &[u8]) -> 
     let (vector, vector_rest) = vector.as_chunks::<BLOCK_BYTES>();
     let mut sums = [f32x16::splat(simd, 0.0); 2];
     for (left, right) in probe.iter().zip(vector) {
-        quoris_engine::types::prefetch(right.as_ptr().wrapping_add(PREFETCH_BYTES));
         add_block(simd, metric, &mut sums, left, right);
     }
     if !probe_rest.is_empty() {

@@ -1,27 +1,26 @@
-//! Vector fields: their schema, their storage, and exact search.
+//! Vector fields.
 //!
-//! A search computes the distance to each of its candidates. An approximate index can therefore only
-//! narrow the candidates of [`Vectors::nearest`]; it never supplies a distance.
+//! Each field has one [store](Vectors) beside the segments, with a [code](codes) for each vector and,
+//! for `HNSW`, a [graph]. Both only narrow the candidates of a search. Its distances come from the
+//! exact vectors, which mostly stay in their documents.
 //!
 //! Source: <https://redis.io/docs/latest/develop/ai/search-and-query/vectors/>.
 
+mod codes;
 mod distance;
-mod storage;
-
-use std::borrow::Cow;
-use std::collections::BinaryHeap;
+mod graph;
+mod pages;
+mod store;
 
 use quoris_resp::format_double;
-use roaring::RoaringBitmap;
 
-pub(crate) use self::distance::{Element, Metric, Probe};
-use self::storage::Storage;
+pub(crate) use self::distance::{Element, Metric};
+pub(crate) use self::store::{Target, VectorOutcome, VectorTask, Vectors};
 use crate::arguments::{Arguments, name_of};
 use crate::error::{Error, Result, invalid};
-use crate::hnsw::Hnsw;
-use crate::index::DocumentId;
-use crate::query::VectorClause;
-use crate::work::Work;
+
+/// Local to a field. Unlike the number of its document, it survives merges.
+pub(crate) type VectorId = u32;
 
 const DIMENSIONS_MAX: usize = 32_768;
 /// The bound on each integer parameter of a graph.
@@ -141,128 +140,16 @@ impl VectorSchema {
         name_of(METRICS, self.metric)
     }
 
-    fn components(&self, vector: &[u8]) -> Vec<f32> {
+    fn components(&self, vector: &[u8]) -> Vec<f64> {
+        if self.element == Element::Float64 {
+            return vector.as_chunks().0.iter().copied().map(f64::from_le_bytes).collect();
+        }
         let mut components = vec![0.0; self.dimensions];
-        self.element.widen(vector, &mut components, |component| component);
+        self.element.widen(vector, &mut components, f64::from);
         components
     }
 
     pub fn vector_bytes(&self) -> usize {
         self.dimensions * self.element.bytes()
-    }
-}
-
-/// The vectors of one field, in the little-endian form of a hash field.
-#[derive(Debug)]
-pub(crate) struct Vectors {
-    schema: VectorSchema,
-    storage: Storage,
-    /// Has the documents with exactly one vector. Searches scan the others.
-    graph: Option<Box<Hnsw>>,
-}
-
-impl Vectors {
-    pub fn new(schema: VectorSchema) -> Self {
-        let graph =
-            schema.graph.map(|it| Box::new(Hnsw::new(schema.metric, schema.dimensions, it)));
-        Vectors { schema, storage: Storage::new(schema.vector_bytes()), graph }
-    }
-
-    /// Replaces the vectors of a document.
-    pub fn set(&mut self, id: DocumentId, vectors: &[u8]) {
-        if let Some(graph) = &mut self.graph {
-            graph.remove(id);
-            if vectors.len() == self.schema.vector_bytes() {
-                graph.add(id);
-            }
-        }
-        self.storage.set(id, vectors);
-    }
-
-    /// `vector` must have the length that the schema requires.
-    pub fn probe(&self, vector: &[u8]) -> Probe {
-        Probe::new(self.schema, vector)
-    }
-
-    pub fn of(&self, id: DocumentId) -> impl Iterator<Item = &[u8]> {
-        let further = self.storage.further(id).into_iter();
-        let further = further.flat_map(|it| it.chunks_exact(self.schema.vector_bytes()));
-        self.storage.first(id).into_iter().chain(further)
-    }
-
-    /// Returns the distance to the nearest vector of a document, if it has any.
-    pub fn distance(
-        &self,
-        id: DocumentId,
-        probe: &Probe,
-        work: &mut Work<'_>,
-    ) -> Result<Option<f64>> {
-        self.of(id).try_fold(None, |nearest: Option<f64>, vector| {
-            work.spend(probe.cost_ns())?;
-            let distance = probe.distance(vector);
-            Ok(Some(nearest.map_or(distance, |nearest| nearest.min(distance))))
-        })
-    }
-
-    /// Returns the `count` nearest candidates with their distances, in no particular order. Ties break
-    /// by `key_of`.
-    pub fn nearest<'k>(
-        &self,
-        probe: &Probe,
-        count: usize,
-        candidates: &RoaringBitmap,
-        key_of: impl Fn(DocumentId) -> &'k [u8],
-        work: &mut Work<'_>,
-    ) -> Result<Vec<(DocumentId, f64)>> {
-        // The bits of a negative number sort in reverse. The conversion is its own inverse.
-        let flip = |bits: i64| bits ^ (bits >> 63 & i64::MAX);
-        let mut heap: BinaryHeap<(i64, &[u8], DocumentId)> = BinaryHeap::new();
-        // Many candidates are read faster in the order in which they are stored.
-        let stored = self.storage.documents();
-        let is_dense = candidates.len() as usize >= stored.len() / 4;
-        let in_stored_order = stored.iter().copied().filter(|id| candidates.contains(*id));
-        let ids: &mut dyn Iterator<Item = DocumentId> =
-            if is_dense { &mut { in_stored_order } } else { &mut candidates.iter() };
-        for id in ids {
-            work.spend(20)?;
-            let Some(distance) = self.distance(id, probe, work)? else { continue };
-            let rank = flip(distance.to_bits() as i64);
-            if heap.len() < count || heap.peek().is_some_and(|farthest| rank <= farthest.0) {
-                work.spend(100)?;
-                heap.push((rank, key_of(id), id));
-                if heap.len() > count {
-                    heap.pop();
-                }
-            }
-        }
-        Ok(heap.into_iter().map(|(rank, _, id)| (id, f64::from_bits(flip(rank) as u64))).collect())
-    }
-
-    /// Returns the candidates that [`Vectors::nearest`] must compare. Without a graph, that is all.
-    pub fn narrow<'c>(
-        &self,
-        clause: &VectorClause,
-        count: usize,
-        candidates: &'c RoaringBitmap,
-        work: &mut Work<'_>,
-    ) -> Result<Cow<'c, RoaringBitmap>> {
-        let Some(graph) = &self.graph else { return Ok(Cow::Borrowed(candidates)) };
-        let query = self.schema.components(&clause.vector);
-        graph.candidates(&query, count, clause.ef_runtime, candidates, work).map(Cow::Owned)
-    }
-
-    pub fn has_graph_work(&self) -> bool {
-        self.graph.as_ref().is_some_and(|graph| graph.has_work())
-    }
-
-    pub fn build_graph_step(&mut self) {
-        if let Some(graph) = &mut self.graph {
-            let stored = |id| self.storage.first(id).expect("a queued vector is stored");
-            graph.build_step(|id| self.schema.components(stored(id)));
-        }
-    }
-
-    pub fn memory_bytes(&self) -> usize {
-        self.storage.memory_bytes() + self.graph.as_ref().map_or(0, |graph| graph.memory_bytes())
     }
 }

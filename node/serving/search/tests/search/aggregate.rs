@@ -46,8 +46,8 @@ fn aggregate(
     let context = Context {
         slots: &SlotSet::all(),
         statistics: None,
-        documents: &|key| store.engine.document(0, key, 0),
-        checkpoint: &mut || Ok(()),
+        may_group: false,
+        checkpoint: &mut |_| Ok(()),
         max_result_bytes: 100_000,
     };
     merge_aggregation(&request, vec![store.index.execute(&request, context)?], checkpoint, 1 << 20)
@@ -144,7 +144,7 @@ fn reducers_summarize_groups() {
                 "* GROUPBY 0 REDUCE FIRST_VALUE 1 @t AS f REDUCE FIRST_VALUE 4 @t BY @n DESC AS l",
                 "[1 [f lemon l red apples]]",
             ),
-            ("* GROUPBY 0 REDUCE RANDOM_SAMPLE 2 @n 5 AS s", "[1 [s [8.5 3 10]]]"),
+            ("* GROUPBY 0 REDUCE RANDOM_SAMPLE 2 @n 5 AS s", "[1 [s [10 8.5 3]]]"),
             (
                 "-lemon LOAD 1 shops APPLY split(@shops) AS s GROUPBY 1 @s REDUCE COUNT 0 AS c GROUPBY 1 @c REDUCE TOLIST 1 @s AS l",
                 "[2 [c 1 l [x z]] [c 2 l [y]]]",
@@ -200,7 +200,7 @@ fn memory_and_time_are_bounded() {
     for n in 0..500 {
         store.write(&words(&format!("HSET {n} n {n} text {}", "x,".repeat(500))));
     }
-    let run = |steps: &str| aggregate(&store, &format!("i * {steps}"), &mut || Ok(())).err();
+    let run = |steps: &str| aggregate(&store, &format!("i * {steps}"), &mut |_| Ok(())).err();
     assert_eq!(run("LOAD 1 text"), Some(Error::TooLarge));
     // Shards drop the rows and the properties that cannot reach the reply.
     assert_eq!(run("LOAD 1 text SORTBY 1 @n"), None);
@@ -212,7 +212,7 @@ fn memory_and_time_are_bounded() {
     for steps in [&doubling, product] {
         assert_eq!(run(&format!("LOAD 1 text LIMIT 0 1 {steps}")), Some(Error::TooLarge));
     }
-    let interrupted = aggregate(&store, "i * GROUPBY 1 @n", &mut || Err(Interrupted));
+    let interrupted = aggregate(&store, "i * GROUPBY 1 @n", &mut |_| Err(Interrupted));
     assert_eq!(interrupted.err(), Some(Error::Interrupted));
 }
 
@@ -229,7 +229,7 @@ fn cursors_belong_to_their_user_and_expire() {
     let open = |cursors: &mut Cursors| {
         let arguments = "i * LOAD 1 __key WITHCURSOR COUNT 1 MAXIDLE 100";
         reply(&mut |out| {
-            cursors.reply(aggregate(&store, arguments, &mut || Ok(()))?, access, 1 << 20, out)
+            cursors.reply(aggregate(&store, arguments, &mut |_| Ok(()))?, access, 1 << 20, out)
         })
     };
     let (rows, id) = open(&mut cursors).unwrap();
@@ -280,5 +280,5 @@ fn document_that_exceeds_the_limits_of_the_filter_is_a_failure() {
     let filter = format!("\"strlen(format('{}', {})) > 0\"", "%s".repeat(99), ["@t"; 99].join(","));
     let large = format!("HSET large t {}", "x".repeat(1 << 20));
     let store = store(&format!("i FILTER {filter} SCHEMA n NUMERIC"), &["HSET small t x", &large]);
-    assert_eq!((store.index.document_count(), store.index.failure_count()), (1, 1));
+    assert_eq!((store.index.document_count(), store.failure_count()), (1, 1));
 }

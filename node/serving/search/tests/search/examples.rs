@@ -355,19 +355,22 @@ fn every_element_type_and_metric() {
 }
 
 #[test]
-fn expired_keys_and_fields_are_reported_once() {
+fn keys_and_fields_expire_without_being_reported() {
     let script = "HSET a n 1\nPEXPIREAT a 3000\nHSET b n bad m 1\nHPEXPIREAT b 2000 FIELDS 1 n\nHPEXPIREAT b 4000 FIELDS 1 m";
     let mut store = run("i SCHEMA n NUMERIC", script);
-    for (now_ms, key, documents) in [(2000, "b", 2), (3000, "a", 1), (4000, "b", 0)] {
-        assert_eq!(store.index.earliest_expiry(), Some(now_ms));
-        assert!(store.index.take_expired(now_ms - 1, 9).is_empty());
-        assert_eq!(store.index.take_expired(now_ms, 9), [key.as_bytes()]);
-        assert!(store.index.take_expired(now_ms, 9).is_empty());
+    let cases =
+        [(2000, "b", "[2 a [n 1] b [m 1]]"), (3000, "ab", "[1 b [m 1]]"), (4000, "ab", "[0]")];
+    for (now_ms, expired, reply) in cases {
+        assert_eq!(store.index.next_expiry_ms(), Some(now_ms));
         store.now_ms = now_ms;
-        store.update(key.as_bytes());
-        assert_eq!(store.index.document_count(), documents);
+        store.update([]);
+        assert_eq!(show(&store.reply(Kind::Search, &words("i *"), Protocol::Resp2)), reply);
+        let has_expired = |key: &u8| store.index.any_expired(now_ms, |it| it == [*key]);
+        assert_eq!(Vec::from_iter(b"ab".iter().copied().filter(has_expired)), expired.as_bytes());
     }
-    assert_eq!(store.index.keys_after(None).count(), 0);
+    assert_eq!(store.index.next_expiry_ms(), None);
+    ["DEL a", "DEL b"].into_iter().for_each(|command| store.write(&words(command)));
+    assert_eq!(store.index.known_keys(), []);
 }
 
 #[test]
@@ -404,8 +407,8 @@ fn a_request_stops_at_its_limits() {
         let context = Context {
             slots: &SlotSet::all(),
             statistics: None,
-            documents: &|key| store.engine.document(0, key, 0),
-            checkpoint: &mut || checkpoint_result,
+            may_group: false,
+            checkpoint: &mut |_| checkpoint_result,
             max_result_bytes,
         };
         store.index.execute(&request, context).map(drop)

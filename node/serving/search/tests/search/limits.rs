@@ -16,7 +16,7 @@ fn definition(key_type: &str, count: usize, identifier: &str, kind: &str) -> Vec
 fn counts(definition: &[Vec<u8>], write: &str) -> (usize, usize) {
     let mut store = Store::new(definition);
     store.write(&words(write));
-    (store.index.document_count(), store.index.failure_count())
+    (store.index.document_count(), store.failure_count())
 }
 
 #[test]
@@ -54,8 +54,8 @@ fn proximity_in_one_document_can_be_interrupted() {
     let context = Context {
         slots: &SlotSet::all(),
         statistics: None,
-        documents: &|key| store.engine.document(0, key, 0),
-        checkpoint: &mut || {
+        may_group: false,
+        checkpoint: &mut |_| {
             checkpoint_count += 1;
             Ok(())
         },

@@ -2,8 +2,9 @@
 
 mod aggregate;
 mod examples;
-mod graph;
 mod limits;
 mod random;
 mod shards;
 mod store;
+mod upkeep;
+mod vectors;

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
-use quoris_resp::Protocol;
-use quoris_search::{Definition, Index, Kind, Part, Statistics};
+use quoris_resp::{Protocol, Reply};
+use quoris_search::{Definition, Kind, Part, Statistics};
 use quoris_types::{Slot, SlotSet};
 
-use crate::shards::slot_sets;
+use crate::shards::{apply, changes, slot_sets};
 use crate::store::{Store, words};
 
 const SCHEMA: &str = "i SCHEMA t TEXT WEIGHT 1.7 u TEXT g TAG n NUMERIC INDEXMISSING p GEO v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
+const KEYS: usize = 300;
 /// Words with their stems.
 const WORDS: &[(&str, &str)] = &[
     ("walk", "walk"),
@@ -20,6 +21,14 @@ const WORDS: &[(&str, &str)] = &[
     ("pear", "pear"),
     ("pears", "pear"),
     ("red", "red"),
+];
+
+const GROUPINGS: &[&str] = &[
+    "GROUPBY 1 @g REDUCE COUNT 0 REDUCE AVG 1 @n REDUCE MIN 1 @n REDUCE STDDEV 1 @n",
+    "GROUPBY 2 @n @g REDUCE TOLIST 1 @t REDUCE FIRST_VALUE 1 @u REDUCE MAX 1 @n",
+    "GROUPBY 0 REDUCE COUNT_DISTINCT 1 @g REDUCE QUANTILE 2 @n 0.3 REDUCE FIRST_VALUE 4 @g BY @n DESC",
+    "ADDSCORES GROUPBY 1 @n REDUCE SUM 1 @__score AS s SORTBY 2 @s DESC",
+    "APPLY matched_terms() AS m GROUPBY 1 @m REDUCE COUNT 0 AS c GROUPBY 1 @c REDUCE TOLIST 1 @m",
 ];
 
 struct Model {
@@ -87,7 +96,7 @@ fn query(rng: &mut Rng, depth: usize) -> (String, Test) {
 }
 
 fn update(rng: &mut Rng, store: &mut Store, models: &mut BTreeMap<String, Model>) {
-    let key = format!("k{}", rng.usize(..300));
+    let key = format!("k{}", rng.usize(..KEYS));
     models.remove(&key);
     let text = |rng: &mut Rng| (0..rng.usize(..4)).map(|_| rng.usize(..WORDS.len())).collect();
     let number = (rng.u8(..5) > 0).then(|| rng.i32(-20..20));
@@ -124,19 +133,43 @@ fn update(rng: &mut Rng, store: &mut Store, models: &mut BTreeMap<String, Model>
 #[test]
 fn queries_match_a_scan_on_any_division_into_shards() {
     let (sets, all) = (slot_sets(3), SlotSet::all());
+    let all_keys: Vec<_> = (0..KEYS).map(|key| format!("k{key}")).collect();
     for seed in 0..10 {
         let rng = &mut Rng::with_seed(seed);
         let (mut store, mut models) = (Store::new(&words(SCHEMA)), BTreeMap::new());
-        (0..rng.usize(..1500)).for_each(|_| update(rng, &mut store, &mut models));
-        // Each shard is built afresh, in another order, and also holds some keys of other shards.
-        let mut indexes = [(); 3].map(|()| Index::new(store.index.definition().clone()));
-        for key in models.keys().rev().map(String::as_bytes) {
-            for (index, slots) in indexes.iter_mut().zip(&sets) {
-                if slots.contains(Slot::of_key(key)) || (seed % 2 == 0 && rng.bool()) {
-                    index.update(key, Slot::of_key(key), store.engine.document(0, key, 0));
-                }
+        let (mut cache, mut earlier) = (store.cache(), Vec::new());
+        let everything = words("i * WITHSCORES LIMIT 0 1000");
+        for _ in 0..rng.usize(..1500) {
+            update(rng, &mut store, &mut models);
+            match rng.usize(..300) {
+                0 => cache = store.cache(),
+                1 => store.restart(&cache, all_keys.iter().map(String::as_bytes)),
+                2 => earlier.push((
+                    store.index.clone(),
+                    store.reply(Kind::Search, &everything, Protocol::Resp2),
+                )),
+                _ => {}
             }
         }
+        for (index, reply) in earlier {
+            let again =
+                store.request(&[(&index, &all)], Kind::Search, &everything, Protocol::Resp2);
+            assert_eq!(
+                Reply::parse(&again.unwrap()).unwrap().unwrap().0,
+                reply,
+                "an index never changes"
+            );
+        }
+        // Each shard is built afresh, and also holds some keys of other shards.
+        let indexes = sets.iter().map(|slots| {
+            let keys = models.keys().map(String::as_bytes);
+            let keys = keys
+                .filter(|key| slots.contains(Slot::of_key(key)) || (seed % 2 == 0 && rng.bool()));
+            let mut index = store.empty_index();
+            apply(&mut index, &changes(&store.engine, 0, keys, 0));
+            index
+        });
+        let indexes: Vec<_> = indexes.collect();
         let shards: Vec<_> = indexes.iter().zip(&sets).collect();
         for _ in 0..150 {
             let (mut text, matches) = query(rng, 3);
@@ -181,12 +214,23 @@ fn queries_match_a_scan_on_any_division_into_shards() {
                 on(&[(&store.index, &all)]),
                 "seed {seed}: {text} {scorer} {sort}"
             );
+
+            // One shard sends rows, and three send groups.
+            let steps = rng.choice(GROUPINGS).unwrap();
+            let on = |shards| {
+                store
+                    .request(shards, Kind::Aggregate, &search(steps), Protocol::Resp2)
+                    .unwrap()
+                    .escape_ascii()
+                    .to_string()
+            };
+            assert_eq!(on(&shards), on(&[(&store.index, &all)]), "seed {seed}: {text} {steps}");
         }
-        let keys: Vec<_> = store.index.keys_after(None).map(|it| it.key.to_vec()).collect();
-        keys.into_iter().for_each(|key| store.write(&[b"DEL".to_vec(), key]));
+        all_keys.iter().for_each(|key| store.write(&words(&format!("DEL {key}"))));
+        store.settle();
         assert_eq!(
-            store.index.memory_bytes(),
-            Index::new(store.index.definition().clone()).memory_bytes()
+            (store.index.memory_bytes(), store.index.dead_bytes()),
+            (store.empty_index().memory_bytes(), 0)
         );
     }
 }
@@ -256,7 +300,7 @@ fn random_messages_never_panic() {
     let rng = &mut Rng::with_seed(1);
     for _ in 0..100_000 {
         let bytes: Vec<_> = (0..rng.usize(..40))
-            .map(|_| rng.choice([0, 0, 1, 2, 3, 0x7f, 0xff]).unwrap())
+            .map(|_| rng.choice([0, 0, 1, 1, 2, 3, 5, 0x7f, 0xff]).unwrap())
             .collect();
         if let Ok(part) = Part::decode(&bytes) {
             assert_eq!(Part::decode(&part.encode()).map(|it| it.encode()), Ok(part.encode()));

@@ -1,9 +1,12 @@
-//! Runs a request as a coordinator does. Shared with the fuzz targets.
+//! Updates an index as a replica does, and runs a request as a coordinator does. Shared with the fuzz targets.
 
+use std::sync::Arc;
+
+use quoris_engine::Engine;
 use quoris_resp::{Protocol, Writer};
 use quoris_search::{
-    Context, CursorAccess, Cursors, Documents, Error, Index, Kind, Part, Request, Statistics,
-    merge, merge_aggregation,
+    Change, Context, CursorAccess, Cursors, Error, Index, Kind, Part, Request, Statistics, Update,
+    UpdateLimits, merge, merge_aggregation,
 };
 use quoris_types::{Slot, SlotSet};
 
@@ -12,10 +15,30 @@ pub fn slot_sets(count: usize) -> Vec<SlotSet> {
     (0..count).map(|set| Slot::all().filter(|slot| slot.index() % count == set).collect()).collect()
 }
 
-/// Returns the reply of one or more shards, whose messages are encoded.
+/// Returns an update with the current values of some keys.
+pub fn changes<'a>(
+    engine: &Engine,
+    db: u16,
+    keys: impl IntoIterator<Item = &'a [u8]>,
+    now_ms: u64,
+) -> Update {
+    let change = |key: &[u8]| {
+        (
+            key.into(),
+            Change { slot: Slot::of_key(key), document: engine.document(db, key).map(Arc::new) },
+        )
+    };
+    Update { changes: keys.into_iter().map(change).collect(), now_ms, ..Update::default() }
+}
+
+pub fn apply(index: &mut Index, update: &Update) {
+    *index =
+        index.updated(update, UpdateLimits::default(), &mut |_| Ok(())).expect("it has no limit");
+}
+
+/// Returns the reply of one or more shards, whose messages are encoded. Only several send groups.
 pub fn request(
     shards: &[(&Index, &SlotSet)],
-    documents: Documents<'_>,
     (kind, arguments): (Kind, &[Vec<u8>]),
     protocol: Protocol,
     max_result_bytes: usize,
@@ -24,7 +47,7 @@ pub fn request(
     let request = Request::parse(definition, kind, arguments)?;
     let mut statistics = None;
     for (index, slots) in shards.iter().filter(|_| shards.len() > 1 && request.needs_statistics()) {
-        let encoded = index.term_statistics(&request, slots, &mut || Ok(()))?.encode();
+        let encoded = index.term_statistics(&request, slots, &mut |_| Ok(()))?.encode();
         statistics.get_or_insert_with(Statistics::default).merge(Statistics::decode(&encoded)?);
     }
     let mut parts = Vec::new();
@@ -32,8 +55,8 @@ pub fn request(
         let context = Context {
             slots,
             statistics: statistics.as_ref(),
-            documents: &|key| documents(key),
-            checkpoint: &mut || Ok(()),
+            may_group: shards.len() > 1,
+            checkpoint: &mut |_| Ok(()),
             max_result_bytes,
         };
         parts.push(Part::decode(&index.execute(&request, context)?.encode())?);
@@ -41,7 +64,7 @@ pub fn request(
     let mut out = Vec::new();
     let writer = &mut Writer::new(&mut out, protocol);
     if kind == Kind::Aggregate {
-        let result = merge_aggregation(&request, parts, &mut || Ok(()), max_result_bytes)?;
+        let result = merge_aggregation(&request, parts, &mut |_| Ok(()), max_result_bytes)?;
         let access = CursorAccess { user: b"", index: b"", now_ms: 0 };
         Cursors::new(0).reply(result, access, usize::MAX, writer)?;
     } else {

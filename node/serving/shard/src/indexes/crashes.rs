@@ -1,4 +1,4 @@
-//! Disables an index whose update has crashed the node.
+//! Disables an index whose update or upkeep has crashed the node.
 //!
 //! Every replica builds every index at every start, so a document on which the indexer panics would
 //! keep all of them down. The panic hook appends the index to the file `crashed-indexes`. The next
@@ -7,7 +7,6 @@
 use std::cell::RefCell;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::sync::Arc;
 
 use quoris_storage::{Disk, OpenMode, read_file};
@@ -16,7 +15,7 @@ const FILE_NAME: &str = "crashed-indexes";
 
 thread_local! {
     /// The ID of the index that this thread is updating. A panic hook has no other way to find it.
-    static UPDATING: RefCell<Option<(Rc<CrashedIndexes>, u64)>> = const { RefCell::new(None) };
+    static UPDATING: RefCell<Option<(Arc<CrashedIndexes>, u64)>> = const { RefCell::new(None) };
 }
 
 /// The indexes that have crashed earlier processes of this node.
@@ -33,14 +32,11 @@ fn line(id: u64) -> String {
 
 impl CrashedIndexes {
     /// Reads the file in the data directory, if it exists.
-    ///
-    /// # Errors
-    /// Returns the I/O error.
-    pub fn open(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Rc<Self>> {
+    pub(super) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Arc<Self>> {
         let path = dir.join(FILE_NAME);
         let bytes = if disk.exists(&path)? { read_file(&**disk, &path)? } else { Vec::new() };
         let text = String::from_utf8_lossy(&bytes).into_owned();
-        Ok(Rc::new(CrashedIndexes { disk: Arc::clone(disk), path, text }))
+        Ok(Arc::new(CrashedIndexes { disk: Arc::clone(disk), path, text }))
     }
 
     pub(super) fn contains(&self, id: u64) -> bool {
@@ -48,8 +44,8 @@ impl CrashedIndexes {
     }
 
     /// Runs `update`, and blames a panic on the index `id`.
-    pub(super) fn watch<T>(self: &Rc<Self>, id: u64, update: impl FnOnce() -> T) -> T {
-        UPDATING.set(Some((Rc::clone(self), id)));
+    pub(super) fn watch<T>(self: &Arc<Self>, id: u64, update: impl FnOnce() -> T) -> T {
+        UPDATING.set(Some((Arc::clone(self), id)));
         let result = update();
         UPDATING.set(None);
         result

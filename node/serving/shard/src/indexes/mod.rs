@@ -5,55 +5,64 @@
 //! digests, and never decide the result of a write.
 //!
 //! ```text
-//! write ──► change feed of the database ──► background steps ──► index
-//!              (the *backlog*)           └► or the next search, before it runs
+//! write ──► change feed ──► backlog of each index ──► update ──► the next index ──► searches
+//!           key names       shared values             on a worker
 //! ```
 //!
-//! A key is indexed with the value that it has at that time, and only while the state is committed.
-//! A write that is rolled back therefore leaves nothing but a harmless entry in the backlog. Beyond
-//! [`BACKLOG_KEYS_MAX`], each log entry indexes as many keys as it has added, which slows writers
-//! to the rate of indexing.
+//! A key enters a backlog with the value that it has at that time, and only while the state is
+//! committed. A write that is rolled back therefore leaves nothing but a harmless entry in the feed.
+//! The node thread only takes references to values; [`workers`] do the rest.
 
+mod caches;
 mod crashes;
 mod database;
+mod local;
+mod resources;
+mod workers;
 
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::io;
+use std::ops::Add;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use quoris_bus::Activity;
+use futures::task::AtomicWaker;
 use quoris_cluster::Cluster;
-use quoris_engine::{Engine, SlotSet, WorkBudget};
-use quoris_env::next_tick;
+use quoris_engine::{Engine, SlotSet};
+use quoris_env::{Env, SearchLimits, Transport, next_tick};
 use quoris_search::{Definition, Index};
 use quoris_topology::IndexRecord;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::yield_now;
+use tokio::time::{Instant, timeout};
 
+use self::caches::IndexCaches;
 pub use self::crashes::CrashedIndexes;
 use self::database::DatabaseIndexes;
+use self::local::{LocalIndex, Totals};
+use self::resources::Resources;
+pub use self::workers::Workers;
 use crate::accountant::Accountant;
 use crate::budget::{BackgroundTask, StepRunner};
+use crate::clients::ClientsLink;
 use crate::engine_cell::EngineCell;
-use crate::host::{HostLink, MemoryLimit};
+use crate::host::HostLink;
 use crate::lazy_free::LazyFree;
 
-const UPDATE: BackgroundTask = BackgroundTask::new("index-update", 8000);
-const BUILD: BackgroundTask = BackgroundTask::new("index-build", 8000);
-const GRAPH: BackgroundTask = BackgroundTask::new("index-graph", 8000);
+const UPDATE: BackgroundTask = BackgroundTask::new("index-update", 5000);
+const BUILD: BackgroundTask = BackgroundTask::new("index-build", 5000);
 
-/// The number of changed keys up to which writes do not wait for indexing.
-const BACKLOG_KEYS_MAX: usize = 1024;
+/// The feed is drained by the entry that lets it exceed this fraction of a long backlog.
+const FEED_DIVISOR: usize = 8;
+/// Fewer changes wait this long for others, unless a search needs them.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// The interval at which the task looks for work that no entry announces.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-
-/// An index that has fit before may exceed `maxmemory` by this fraction. Writes stop only once that
-/// limit is passed, so the indexes of a full shard could otherwise not be built again after a restart.
-const MAXMEMORY_TOLERANCE_DIVISOR: u64 = 8;
+const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Whether a replica can answer a search.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -72,7 +81,7 @@ pub enum IndexState {
 /// The totals of a replica's indexes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IndexStats {
-    /// Includes the backlog.
+    /// Without what removed documents still take.
     pub memory_bytes: usize,
     pub backlog_keys: usize,
     pub building: usize,
@@ -80,93 +89,134 @@ pub struct IndexStats {
     pub failed: usize,
 }
 
+/// How far the indexes are behind the writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Pressure {
+    None,
+    /// The writers of some keys must wait.
+    Long,
+    /// All writers must wait, and a follower must pause its log.
+    Overlong,
+}
+
+/// What a search gets for the current state.
+pub(crate) enum View {
+    Current(Arc<Index>),
+    Updating {
+        /// Gets the next index, unless that is discarded.
+        result: watch::Receiver<Option<Arc<Index>>>,
+        /// If not, the search must ask again after the update.
+        has_all_changes: bool,
+        /// Keeps the next update for this search.
+        place: Rc<()>,
+    },
+}
+
+/// The parts of the indexes that a node provides.
+pub struct IndexParts {
+    workers: Workers,
+    crashes: Arc<CrashedIndexes>,
+    caches: IndexCaches,
+}
+
+impl IndexParts {
+    /// `is_persistent` says that the node keeps its keys on disk.
+    ///
+    /// # Errors
+    /// Fails if the file of the [`CrashedIndexes`] cannot be read.
+    pub fn open<T: Transport>(env: &Env<T>, is_persistent: bool) -> io::Result<Self> {
+        Ok(IndexParts {
+            workers: Workers::new(env.offload, env.limits.search, Rc::clone(&env.entropy)),
+            crashes: CrashedIndexes::open(&env.disk, env.data.path())?,
+            caches: IndexCaches::open(&env.disk, env.data.path(), is_persistent),
+        })
+    }
+}
+
+/// The other parts of a replica that its indexes use.
+pub(crate) struct IndexLinks {
+    pub engine: Rc<EngineCell>,
+    pub cluster: Rc<Cluster>,
+    pub clients: Rc<ClientsLink>,
+    pub steps: Rc<StepRunner>,
+    pub host: Rc<HostLink>,
+    pub accountant: Rc<Accountant>,
+    pub lazy_free: Rc<LazyFree>,
+}
+
 /// The indexes of one replica.
 pub(crate) struct SearchIndexes {
-    /// The parsed arguments of the records, by ID. Coordinators use them while a search has yielded.
+    /// The parsed arguments of the records, by ID.
     definitions: RefCell<BTreeMap<u64, Arc<Definition>>>,
     /// The version of the topology's indexes that `databases` reflects.
     version: Cell<u64>,
-    /// Borrowed while a search runs.
     databases: RefCell<BTreeMap<u16, DatabaseIndexes>>,
+    /// The keys in the change feeds and their bytes, when the state was last committed.
+    feed_size: Cell<(usize, usize)>,
     stats: Cell<IndexStats>,
+    pressure: Cell<Pressure>,
+    /// Whether writers wait for less pressure.
+    has_held_writers: Cell<bool>,
+    /// The task that applies the log, if it does.
+    applier: AtomicWaker,
     is_empty: Cell<bool>,
     /// Whether there has been a time since the start at which no index was being built.
     has_completed_builds: Cell<bool>,
     /// Whether there has been no such time since the start, or since the last snapshot installation.
     is_restoring: Cell<bool>,
     has_work: Notify,
+    /// Like `has_work`, for work that may wait for [`BATCH_DELAY`].
+    has_changes: Notify,
     engine: Rc<EngineCell>,
     cluster: Rc<Cluster>,
-    host: Rc<HostLink>,
-    accountant: Rc<Accountant>,
-    lazy_free: Rc<LazyFree>,
+    clients: Rc<ClientsLink>,
     steps: Rc<StepRunner>,
-    crashes: Rc<CrashedIndexes>,
-}
-
-/// What the indexes of a database need for their work.
-struct Resources<'a> {
-    engine: &'a Engine,
-    host: &'a HostLink,
-    activity: &'a Activity,
-    accountant: &'a Accountant,
-    lazy_free: &'a LazyFree,
-    crashes: &'a Rc<CrashedIndexes>,
-}
-
-impl Resources<'_> {
-    /// The bytes by which a build may enlarge the indexes: until the part of the data that cannot be
-    /// evicted fills `maxmemory`.
-    fn room_bytes(&self, has_fit: bool) -> u64 {
-        let limit = self.host.get().memory_limit().map_or(u64::MAX, |limit| {
-            let tolerance = if has_fit { limit.bytes / MAXMEMORY_TOLERANCE_DIVISOR } else { 0 };
-            (limit.bytes.saturating_add(tolerance) as f64 / self.unevictable_fraction(limit)) as u64
-        });
-        limit.saturating_sub(self.accountant.data_bytes()).min(self.accountant.headroom())
-    }
-
-    /// The bytes that one key may add to an index. It may displace at most half of a cache.
-    fn key_bytes_max(&self) -> u64 {
-        self.host.get().memory_limit().map_or(u64::MAX, |limit| {
-            let evictable_bytes = limit.bytes as f64 * (1.0 - self.unevictable_fraction(limit));
-            let excess =
-                (evictable_bytes as u64 / 2).max(limit.bytes / MAXMEMORY_TOLERANCE_DIVISOR);
-            limit.bytes.saturating_add(excess).saturating_sub(self.accountant.data_bytes())
-        })
-    }
-
-    fn unevictable_fraction(&self, limit: MemoryLimit) -> f64 {
-        limit.policy.map_or(1.0, |policy| self.engine.unevictable_fraction(policy))
-    }
+    resources: Rc<Resources>,
 }
 
 impl SearchIndexes {
-    pub(crate) fn new(
-        engine: &Rc<EngineCell>,
-        cluster: &Rc<Cluster>,
-        host: &Rc<HostLink>,
-        accountant: &Rc<Accountant>,
-        lazy_free: &Rc<LazyFree>,
-        steps: &Rc<StepRunner>,
-        crashes: Rc<CrashedIndexes>,
-    ) -> Self {
-        SearchIndexes {
+    pub(crate) fn new(parts: IndexParts, links: IndexLinks, limits: SearchLimits) -> Rc<Self> {
+        let IndexParts { workers, crashes, caches } = parts;
+        let IndexLinks { engine, cluster, clients, steps, host, accountant, lazy_free } = links;
+        Rc::new_cyclic(|owner| SearchIndexes {
             definitions: RefCell::default(),
             version: Cell::new(0),
             databases: RefCell::default(),
+            feed_size: Cell::default(),
             stats: Cell::default(),
+            pressure: Cell::new(Pressure::None),
+            has_held_writers: Cell::new(false),
+            applier: AtomicWaker::new(),
             is_empty: Cell::new(true),
             has_completed_builds: Cell::new(false),
             is_restoring: Cell::new(true),
             has_work: Notify::new(),
-            engine: Rc::clone(engine),
-            cluster: Rc::clone(cluster),
-            host: Rc::clone(host),
-            accountant: Rc::clone(accountant),
-            lazy_free: Rc::clone(lazy_free),
-            steps: Rc::clone(steps),
-            crashes,
-        }
+            has_changes: Notify::new(),
+            engine,
+            cluster,
+            clients,
+            steps,
+            resources: Rc::new(Resources {
+                owner: owner.clone(),
+                host,
+                accountant,
+                lazy_free,
+                workers,
+                crashes,
+                caches,
+                limits,
+                unevictable_fraction: Cell::new(1.0),
+            }),
+        })
+    }
+
+    pub(crate) fn workers(&self) -> &Workers {
+        &self.resources.workers
+    }
+
+    /// `None` once the node has stopped.
+    fn resources(&self) -> Option<Rc<Resources>> {
+        self.resources.host.is_alive().then(|| Rc::clone(&self.resources))
     }
 
     pub(crate) fn stats(&self) -> IndexStats {
@@ -201,98 +251,163 @@ impl SearchIndexes {
 
     /// Maintains the indexes while `is_loaded` holds. Runs until dropped.
     pub(crate) async fn run(&self, is_loaded: impl Fn() -> bool) {
-        let mut topology = self.cluster.view.changes();
+        let (mut topology, mut checked_at) = (self.cluster.view.changes(), Instant::now());
         loop {
             topology.mark_unchanged();
-            let IndexStats { building, failed, .. } = self.stats();
-            self.cluster.fitness.set_incomplete_indexes(building + failed > 0);
-            if building == 0 && is_loaded() {
-                self.has_completed_builds.set(true);
-                self.is_restoring.set(false);
-            }
             let has_indexes = !self.cluster.view.topology().indexes().records().is_empty();
-            if has_indexes || !self.is_empty.get() {
+            let is_active =
+                has_indexes || !self.is_empty.get() || !self.resources.caches.is_empty();
+            let mut has_more = false;
+            if is_active {
                 self.engine.committed().await;
-                if is_loaded() && self.step() {
-                    yield_now().await;
-                    continue;
+                has_more = is_loaded() && self.step();
+                if is_loaded() && checked_at.elapsed() >= CHECK_INTERVAL / 2 {
+                    checked_at = Instant::now();
+                    self.check();
                 }
+            }
+            self.announce(&is_loaded);
+            if has_more {
+                yield_now().await;
+                continue;
             }
             tokio::select! {
                 biased;
                 () = self.has_work.notified() => {}
                 changed = topology.changed() => if changed.is_err() { return },
-                () = next_tick(if is_loaded() { CHECK_INTERVAL } else { LOAD_CHECK_INTERVAL }), if has_indexes || !self.is_empty.get() => {}
+                () = self.has_changes.notified() => drop(timeout(BATCH_DELAY, self.has_work.notified()).await),
+                () = next_tick(if is_loaded() { CHECK_INTERVAL } else { LOAD_CHECK_INTERVAL }), if is_active => {}
             }
+        }
+    }
+
+    /// Tells those who wait for builds, or for less pressure.
+    fn announce(&self, is_loaded: impl Fn() -> bool) {
+        let IndexStats { building, failed, .. } = self.stats();
+        self.cluster.fitness.set_incomplete_indexes(building + failed > 0);
+        if building == 0 && is_loaded() {
+            self.has_completed_builds.set(true);
+            self.is_restoring.set(false);
+        }
+        self.applier.wake();
+        if self.has_held_writers.take() {
+            self.clients.get().resume_writers();
         }
     }
 
     /// Runs one step of each kind. Returns whether more can be done at once.
     fn step(&self) -> bool {
-        let has_more = self.change(|databases, resources| {
-            let has_backlog = self.steps.run(&UPDATE, |work| {
-                databases.values_mut().any(|it| !it.update(resources, usize::MAX, work))
+        let has_more = self.change(|databases, engine, resources| {
+            let is_building = self.steps.run(&BUILD, |work| {
+                databases.values_mut().any(|database| !database.build(engine, resources, work))
             });
-            let is_building = self
-                .steps
-                .run(&BUILD, |work| databases.values_mut().any(|it| !it.build(resources, work)));
-            // Searches scan the vectors that a graph lacks, so graphs come last and need spare memory.
-            has_backlog
-                || is_building
-                || resources.room_bytes(/* has_fit */ true) > 0
-                    && self.steps.run(&GRAPH, |work| {
-                        databases.values_mut().any(|it| !it.build_graphs(resources, work))
-                    })
+            let has_backlog = self.steps.run(&UPDATE, |work| {
+                databases.values_mut().any(|database| {
+                    database.drain(engine, resources);
+                    !database.advance(engine, resources, work)
+                })
+            });
+            is_building || has_backlog
         });
         has_more.unwrap_or(false)
     }
 
-    /// Called after each entry. The memory of evicted keys is released at once, or the next eviction
-    /// would count it again.
+    /// Looks after the tasks and the cache files.
+    fn check(&self) {
+        self.change(|databases, _, resources| {
+            let Resources { caches, accountant, lazy_free, .. } = resources;
+            let fit = caches.fit(accountant.disk_bytes());
+            let is_kept = |id| {
+                databases
+                    .values()
+                    .any(|it| it.get(id).is_some_and(|local| local.keeps_cache(resources)))
+            };
+            caches
+                .retain(|id| fit && is_kept(id))
+                .into_iter()
+                .for_each(|file| lazy_free.release(file));
+            databases.values_mut().for_each(|database| database.check(resources));
+        });
+    }
+
+    /// Passes the result of a job to its index.
+    fn on_job_ended(&self, db: u16, id: u64, finish: impl FnOnce(&mut LocalIndex)) {
+        let databases = &mut *self.databases.borrow_mut();
+        if let Some(database) = databases.get_mut(&db).filter(|_| self.resources.host.is_alive()) {
+            database.change(id, &self.resources, finish);
+            self.publish(databases);
+            self.has_work.notify_one();
+        }
+    }
+
+    /// Called after each entry.
     #[inline]
     pub(crate) fn on_entry_applied(&self, has_evicted: bool) {
         if !self.is_empty.get() {
-            self.limit_backlog(has_evicted);
+            self.limit_feeds(has_evicted);
         }
     }
 
+    /// Drains long feeds, which keeps that a small part of the work of their entries. Evicted keys are
+    /// noted at once, or the next eviction would count their share of the indexes again.
     #[inline(never)]
-    fn limit_backlog(&self, has_evicted: bool) {
-        let Ok(engine) = self.engine.try_borrow() else { return self.has_work.notify_one() };
-        let Ok(databases) = self.databases.try_borrow() else { return };
-        let (mut backlog, mut was_reset) = (0, false);
-        for database in databases.keys().filter_map(|db| engine.keyspace().try_database(*db)) {
-            backlog += database.changed_key_count().0;
+    fn limit_feeds(&self, has_evicted: bool) {
+        let Ok(engine) = self.engine.try_borrow() else { return self.has_changes.notify_one() };
+        let (mut keys, mut was_reset) = (0, false);
+        for database in
+            self.databases.borrow().keys().filter_map(|db| engine.keyspace().try_database(*db))
+        {
+            keys += database.changed_key_count().0;
             was_reset |= !database.has_change_feed();
         }
-        drop(databases);
-        if backlog == 0 && !was_reset {
-            return;
-        }
-        self.has_work.notify_one();
-        let previous = self.stats.get().backlog_keys;
-        let allowed = previous.max(BACKLOG_KEYS_MAX);
-        let allowed = if has_evicted && previous <= BACKLOG_KEYS_MAX { 0 } else { allowed };
-        if backlog > allowed || was_reset {
-            self.change(|databases, resources| {
-                let mut excess = backlog.saturating_sub(allowed);
-                for database in databases.values_mut() {
-                    let count = excess.min(database.backlog(resources.engine).0);
-                    database.update(resources, count, &mut WorkBudget::with_limit(usize::MAX));
-                    excess -= count;
-                    if has_evicted {
-                        database.compact(resources);
-                    }
-                }
+        if was_reset
+            || keys > self.resources.limits.backlog_keys / FEED_DIVISOR
+            || has_evicted && keys > 0
+        {
+            self.change(|databases, engine, resources| {
+                databases.values_mut().for_each(|database| database.drain(engine, resources));
             });
+            self.has_work.notify_one();
+        } else if keys > 0 {
+            self.has_changes.notify_one();
         }
+    }
+
+    /// The caller notes that it may have held a writer.
+    #[inline]
+    pub(crate) fn pressure_on_writers(&self) -> Pressure {
+        let pressure = self.pressure.get();
+        if pressure != Pressure::None {
+            self.has_held_writers.set(true);
+        }
+        pressure
+    }
+
+    /// Whether the writers of a key must wait under [`Pressure::Long`].
+    pub(crate) fn holds_writers_of(&self, db: u16, key: &[u8]) -> bool {
+        self.databases.borrow().get(&db).is_some_and(|it| it.holds_writers_of(key, &self.resources))
+    }
+
+    /// Pending while a replica that `is_follower` should not apply more entries.
+    #[inline]
+    pub(crate) fn poll_ready(
+        &self,
+        cx: &Context<'_>,
+        is_follower: impl FnOnce() -> bool,
+    ) -> Poll<()> {
+        if self.pressure.get() == Pressure::Overlong && self.engine.is_committed() && is_follower()
+        {
+            self.applier.register(cx.waker());
+            return Poll::Pending;
+        }
+        Poll::Ready(())
     }
 
     /// Returns the state of an index for a search of `slots`, or `None` if this node does not know
-    /// the index. The state must be committed, and no search may be running.
+    /// the index. The state must be committed.
     pub(crate) fn state(&self, db: u16, id: u64, slots: &SlotSet) -> Option<IndexState> {
-        let state = self
-            .change(|databases, resources| databases.get(&db)?.state(resources.engine, id, slots));
+        let state =
+            self.change(|databases, engine, _| databases.get(&db)?.state(engine, id, slots));
         state.flatten().inspect(|state| {
             if *state != IndexState::Ready {
                 self.has_work.notify_one();
@@ -300,80 +415,95 @@ impl SearchIndexes {
         })
     }
 
-    /// Indexes some of the backlog of a database. Returns whether none remains.
-    pub(crate) fn drain(&self, db: u16) -> bool {
-        self.step_database(db, |database, resources, work| {
-            database.update(resources, usize::MAX, work)
-        })
-    }
-
-    /// The time from which a search of an index must [expire](Self::expire) documents.
-    pub(crate) fn earliest_expiry(&self, db: u16, id: u64) -> Option<u64> {
-        self.databases.borrow().get(&db)?.earliest_expiry(id)
-    }
-
-    /// Removes some of the documents and fields of an index that have expired at the last applied
-    /// timestamp. Returns whether none remains.
-    pub(crate) fn expire(&self, db: u16, id: u64) -> bool {
-        self.step_database(db, |database, resources, work| database.expire(resources, id, work))
-    }
-
-    fn step_database(
-        &self,
-        db: u16,
-        step: impl FnOnce(&mut DatabaseIndexes, &Resources<'_>, &mut WorkBudget) -> bool,
-    ) -> bool {
-        let is_done = self.change(|databases, resources| {
-            let database = databases.get_mut(&db)?;
-            Some(self.steps.run(&UPDATE, |work| step(database, resources, work)))
+    /// Moves the change feed of a database to the backlogs.
+    pub(crate) fn drain(&self, db: u16) {
+        self.change(|databases, engine, resources| {
+            databases.get_mut(&db).map(|it| it.drain(engine, resources))
         });
-        is_done.flatten().unwrap_or(true)
     }
 
-    /// Borrows an index, which stays unchanged meanwhile.
-    pub(crate) fn index(&self, db: u16, id: u64) -> Option<Ref<'_, Index>> {
-        Ref::filter_map(self.databases.borrow(), |it| it.get(&db)?.index(id)).ok()
+    /// Whether `test` holds for a key of an index that has expired at `now_ms`, or has a field that has.
+    pub(crate) fn any_expired(
+        &self,
+        (db, id): (u16, u64),
+        now_ms: u64,
+        test: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> bool {
+        self.databases
+            .borrow()
+            .get(&db)
+            .and_then(|it| it.get(id))
+            .is_some_and(|it| it.any_expired(now_ms, test))
+    }
+
+    /// Returns a ready index with its whole backlog, without what has expired at `now_ms`.
+    pub(crate) fn view(&self, db: u16, id: u64, now_ms: u64) -> Option<View> {
+        let view = self.change(|databases, _, resources| {
+            databases.get_mut(&db)?.change(id, resources, |local| local.view(now_ms, resources))?
+        });
+        view.flatten()
+    }
+
+    /// Called when a search gives up its [place](View::Updating).
+    pub(crate) fn on_search_left(&self) {
+        self.has_changes.notify_one();
+    }
+
+    /// Returns an index without its backlog.
+    pub(crate) fn index(&self, db: u16, id: u64) -> Option<Arc<Index>> {
+        Some(Arc::clone(self.databases.borrow().get(&db)?.get(id)?.index()))
     }
 
     /// Runs `change` on the indexes of the current definitions, and accounts for its memory. Returns
-    /// `None` unless the state is committed and valid, and no search is running.
+    /// `None` unless the state is committed and valid.
     fn change<T>(
         &self,
-        change: impl FnOnce(&mut BTreeMap<u16, DatabaseIndexes>, &Resources<'_>) -> T,
+        change: impl FnOnce(&mut BTreeMap<u16, DatabaseIndexes>, &Engine, &Resources) -> T,
     ) -> Option<T> {
-        let engine = self.engine.try_borrow().ok().filter(|_| self.engine.has_valid_state())?;
-        let databases = &mut *self.databases.try_borrow_mut().ok()?;
-        let resources = &Resources {
-            engine: &engine,
-            host: &self.host,
-            activity: self.cluster.peers.liveness().activity(),
-            accountant: &self.accountant,
-            lazy_free: &self.lazy_free,
-            crashes: &self.crashes,
-        };
-        self.follow_topology(databases, resources);
-        databases.values_mut().for_each(|database| database.ensure_feed(resources));
-        let result = change(databases, resources);
-        let mut stats = IndexStats::default();
-        databases.values().for_each(|database| database.add_stats(&engine, &mut stats));
-        self.stats.set(stats);
-        self.accountant.set_index_bytes(stats.memory_bytes as u64);
+        let engine = &*self.engine.try_borrow().ok().filter(|_| self.engine.has_valid_state())?;
+        let (databases, resources) = (&mut *self.databases.borrow_mut(), &*self.resources);
+        resources.observe(engine);
+        self.follow_topology(databases, engine);
+        databases.values_mut().for_each(|database| database.ensure_feed(engine, resources));
+        let result = change(databases, engine, resources);
+        let sizes = databases.values().map(|database| database.feed_size(engine));
+        self.feed_size.set(sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1)));
+        self.publish(databases);
         Some(result)
+    }
+
+    fn publish(&self, databases: &BTreeMap<u16, DatabaseIndexes>) {
+        let add =
+            |sum: Totals, database: &DatabaseIndexes| sum.combine(database.totals(), Add::add);
+        let (totals, (feed_keys, feed_bytes)) =
+            (databases.values().fold(Totals::default(), add), self.feed_size.get());
+        let Totals { memory_bytes, transient_bytes, backlog_keys, building, failed, .. } = totals;
+        self.stats.set(IndexStats {
+            memory_bytes,
+            backlog_keys: backlog_keys + feed_keys,
+            building,
+            failed,
+        });
+        self.resources
+            .accountant
+            .set_index_bytes(memory_bytes as u64, transient_bytes + feed_bytes);
+        self.pressure.set(match totals {
+            Totals { overlong: 1.., .. } => Pressure::Overlong,
+            Totals { long: 1.., .. } => Pressure::Long,
+            _ => Pressure::None,
+        });
     }
 
     /// Frees all indexes, together with the keys that a snapshot is about to replace.
     pub(crate) fn discard(&self) {
-        self.lazy_free.free(self.databases.take().into_values().collect());
+        self.databases.take().into_values().for_each(|database| database.release(&self.resources));
         self.version.set(0);
         self.is_restoring.set(true);
-        self.accountant.set_index_bytes(0);
+        self.publish(&BTreeMap::new());
+        self.has_work.notify_one();
     }
 
-    fn follow_topology(
-        &self,
-        databases: &mut BTreeMap<u16, DatabaseIndexes>,
-        resources: &Resources<'_>,
-    ) {
+    fn follow_topology(&self, databases: &mut BTreeMap<u16, DatabaseIndexes>, engine: &Engine) {
         let topology = self.cluster.view.topology();
         let indexes = topology.indexes();
         if self.version.replace(indexes.version()) == indexes.version() {
@@ -391,7 +521,12 @@ impl SearchIndexes {
         self.definitions.replace(definitions.map(|(id, it)| (*id, Arc::clone(it))).collect());
         for (db, definitions) in wanted {
             let database = databases.entry(db).or_insert_with(|| DatabaseIndexes::new(db));
-            if !database.set_definitions(resources, definitions, self.is_restoring.get()) {
+            if !database.set_definitions(
+                engine,
+                &self.resources,
+                definitions,
+                self.is_restoring.get(),
+            ) {
                 databases.remove(&db);
             }
         }

@@ -111,6 +111,10 @@ impl<F: Frontend> Clients for Service<F> {
         self.with_participant(|it, now| it.release(Owner::Task(task), now));
     }
 
+    fn resume_writers(&self) {
+        self.frontend().on_event(ShardEvent::ProposalSettled);
+    }
+
     fn close_batch(&self) {
         self.propose_at(self.clock.now_ms());
     }

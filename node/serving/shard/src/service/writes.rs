@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::Service;
 use super::batch::{LARGE_BATCH_BYTES, SCRIPT_BYTES_MAX};
 use super::group_commit::{BatchLoad, Decision};
+use crate::indexes::Pressure;
 
 /// Writes never wait while at most this many bytes of requests are in flight.
 const BACKLOG_BYTES_MIN: u64 = 2 << 20;
@@ -67,9 +68,12 @@ impl<F: Frontend> Service<F> {
         let has_backlog = bytes > BACKLOG_BYTES_MIN
             && (bytes > bytes_max() || pending.script_bytes() > SCRIPT_BYTES_MAX);
         if has_backlog || self.accountant.must_wait_for_disk(bytes) {
-            Err(NoRoom::Backlog)
-        } else {
-            Ok(())
+            return Err(NoRoom::Backlog);
+        }
+        match self.shard.indexes.pressure_on_writers() {
+            Pressure::None => Ok(()),
+            Pressure::Long => Err(NoRoom::IndexBacklog),
+            Pressure::Overlong => Err(NoRoom::Backlog),
         }
     }
 }
@@ -81,6 +85,12 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
             return Ok(());
         }
         self.apply_batch_limits(has_joined)
+    }
+
+    #[cold]
+    fn waits_for_index(&self, Request { command_index, args, db, .. }: &Request<'_>) -> bool {
+        let is_held = |index| self.shard.indexes.holds_writers_of(*db, args.get(index));
+        self.command(*command_index).any_key(args, is_held)
     }
 
     fn admit(&self, request: &Request<'_>, request_bytes: usize, is_overdue: bool) -> Admission {

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use super::Shard;
 use crate::budget::BackgroundTask;
 use crate::full_resync::{FileKind, ResyncSnapshot};
-use crate::indexes::IndexStats;
+use crate::indexes::{IndexStats, Workers};
 use crate::loading::{Loading, LoadingStatus};
 use crate::migration::{IncomingStream, SlotRecoveryError};
 use crate::saves;
@@ -52,6 +52,10 @@ impl Shard {
 impl Shard {
     pub fn index_definition(&self, record: &IndexRecord) -> quoris_search::Result<Arc<Definition>> {
         self.indexes.definition(record)
+    }
+
+    pub fn search_workers(&self) -> &Workers {
+        self.indexes.workers()
     }
 
     pub fn is_building_first_indexes(&self) -> bool {

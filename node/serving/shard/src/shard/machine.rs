@@ -129,6 +129,7 @@ impl StateMachine for ShardMachine {
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let shard = self.shard();
         std::task::ready!(shard.apply_monitor.poll_past_poison(&shard.cluster, self.applied, cx));
+        std::task::ready!(shard.indexes.poll_ready(cx, || !shard.group.is_leader()));
         shard.clients.get().poll_ready(cx)
     }
 

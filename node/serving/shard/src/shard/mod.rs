@@ -30,7 +30,7 @@ use crate::expiry::Expiry;
 use crate::full_resync::ResyncWriter;
 use crate::group::GroupCell;
 use crate::host::{Host, HostLink};
-use crate::indexes::{CrashedIndexes, SearchIndexes};
+use crate::indexes::{IndexLinks, IndexParts, SearchIndexes};
 use crate::lazy_free::LazyFree;
 use crate::libraries::FunctionLibraries;
 use crate::loading::Loading;
@@ -69,7 +69,7 @@ pub struct Shard {
     pub(crate) migrations: Rc<Migrations>,
     pub(crate) expiry: Expiry,
     pub(crate) writes: Rc<BackgroundWrites>,
-    pub(crate) indexes: SearchIndexes,
+    pub(crate) indexes: Rc<SearchIndexes>,
     loading: Loading,
     pub(crate) verifier: ReplicaVerifier,
     pub(crate) settings: SettingsSync,
@@ -98,7 +98,7 @@ pub struct ShardParts {
     pub stop: StopHandle,
     pub limits: SizeLimits,
     pub apply_monitor: ApplyMonitor,
-    pub crashed_indexes: Rc<CrashedIndexes>,
+    pub indexes: IndexParts,
 }
 
 impl Shard {
@@ -160,19 +160,20 @@ impl Shard {
             },
             SlotReceiver::new(&clock, &accountant, &eviction, &admission),
         );
+        let index_links = IndexLinks {
+            engine: Rc::clone(&engine),
+            cluster: Rc::clone(&cluster),
+            clients: Rc::clone(&clients),
+            steps: Rc::clone(&steps),
+            host: Rc::clone(&host),
+            accountant: Rc::clone(&accountant),
+            lazy_free: Rc::clone(&lazy_free),
+        };
         Rc::new(Shard {
             speculator: Rc::new(speculator),
             migrations: Rc::new(migrations),
             expiry: Expiry::new(&engine, &steps, &writes),
-            indexes: SearchIndexes::new(
-                &engine,
-                &cluster,
-                &host,
-                &accountant,
-                &lazy_free,
-                &steps,
-                parts.crashed_indexes,
-            ),
+            indexes: SearchIndexes::new(parts.indexes, index_links, limits.search),
             writes,
             loading: Loading::new(),
             verifier: ReplicaVerifier::new(&engine, &cluster, &sequencer),

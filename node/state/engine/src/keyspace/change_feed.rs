@@ -181,9 +181,4 @@ impl Keyspace {
         }
         true
     }
-
-    /// The memory of the value of a key in bytes, or 0 if it is missing.
-    pub fn entry_bytes(&self, db: u16, key: &[u8]) -> usize {
-        self.find(db, key).map_or(0, Entry::memory_bytes)
-    }
 }

@@ -65,6 +65,8 @@ impl Keyspace {
                         database.totals.subtract(entry);
                         reallocate(entry, work);
                         database.totals.add(entry);
+                        // A search index releases the old storage when it takes the new.
+                        database.feed.record(entry);
                         moved += 1;
                     }
                     cursor.bucket += 1;
@@ -97,6 +99,11 @@ fn reallocate(entry: &mut Entry, work: &mut WorkBudget) {
     let bytes = (allocations <= ALLOCATIONS_MAX).then(|| entry.memory_bytes());
     let bytes = bytes.filter(|bytes| *bytes <= BYTES_MAX);
     entry.reallocate(bytes.is_some());
+    if bytes.is_some()
+        && let Some(hash) = entry.collection_mut::<Hash>()
+    {
+        hash.unshare();
+    }
     work.charge(UNITS_PER_MOVE * (1 + bytes.map_or(0, |_| 2 * allocations)));
     work.charge_bytes(bytes.unwrap_or(entry.key().len()));
 }

@@ -234,6 +234,17 @@ impl Records {
         None
     }
 
+    /// Copies the records that a clone shares.
+    pub fn unshare(&mut self) {
+        for index in 0..self.len {
+            let chunk = self.chunks.get_mut(index / CHUNK_RECORDS);
+            chunk.buffer_mut();
+            if let RecordLocation::External(number) = chunk.get(index % CHUNK_RECORDS) {
+                self.external_mut().get_mut(number);
+            }
+        }
+    }
+
     /// Removes a record and leaves its index vacant.
     fn take(&mut self, index: usize) -> OwnedRecord {
         let (chunk, index_in_chunk) =

@@ -9,7 +9,8 @@ use std::time::Duration;
 use quoris_engine::Engine;
 use quoris_engine::meter::{DOCUMENT_STEPS, steps_max};
 use quoris_search::{
-    Context, Definition, Error, Index, Interrupted, Kind, Request, merge, merge_aggregation,
+    Change, Context, Definition, Error, Index, Interrupted, Kind, Request, Update, UpdateLimits,
+    merge, merge_aggregation,
 };
 use quoris_types::{Slot, SlotSet};
 
@@ -29,15 +30,24 @@ const SUBSTITUTED_BYTES: usize = 16 << 20;
 /// Returns an index of the documents.
 pub fn index(engine: &Engine, scale: Scale) -> Index {
     let definition = Definition::parse(&DEFINITION.split(' ').collect::<Vec<_>>()).unwrap();
-    let mut index = Index::new(Arc::new(definition));
-    (0..scale.elements).for_each(|number| update(&mut index, engine, &format!("doc:{number}")));
+    let keys: Vec<_> = (0..scale.elements).map(|number| format!("doc:{number}")).collect();
+    let index = build(definition, engine, keys.iter().map(String::as_bytes));
     assert_eq!(index.document_count(), scale.elements);
     index
 }
 
-fn update(index: &mut Index, engine: &Engine, key: &str) {
-    let key = key.as_bytes();
-    index.update(key, Slot::of_key(key), engine.document(data::DOCUMENT_DB, key, 0));
+fn build<'a>(
+    definition: Definition,
+    engine: &Engine,
+    keys: impl Iterator<Item = &'a [u8]>,
+) -> Index {
+    let change = |key: &[u8]| {
+        let document = engine.document(data::DOCUMENT_DB, key).map(Arc::new);
+        (key.into(), Change { slot: Slot::of_key(key), document })
+    };
+    let update = Update { changes: keys.map(change).collect(), ..Update::default() };
+    let empty = Index::new(Arc::new(definition), engine.keyspace().hasher().clone());
+    empty.updated(&update, UpdateLimits::default(), &mut |_| Ok(())).unwrap()
 }
 
 fn text_bytes(words: &[String]) -> usize {
@@ -49,9 +59,7 @@ pub fn create(engine: &Engine, key: &str, arguments: &[String]) -> Cost {
     let start = cpu_time();
     let (index_bytes, allocated) = measure(|| {
         let definition = Definition::parse(arguments).ok().filter(|it| it.check_cost().is_ok())?;
-        let mut index = Index::new(Arc::new(definition));
-        update(&mut index, engine, key);
-        Some(index.memory_bytes())
+        Some(build(definition, engine, [key.as_bytes()].into_iter()).memory_bytes())
     });
     let parsed_bytes = PARSED_BYTES_PER_BYTE * text_bytes(arguments);
     let value_bytes = engine.key_bytes(data::DOCUMENT_DB, key.as_bytes());
@@ -65,16 +73,10 @@ pub fn create(engine: &Engine, key: &str, arguments: &[String]) -> Cost {
 }
 
 /// Runs a query on one shard and merges its result, up to `Scale::repetitions` checkpoints.
-pub fn query(
-    engine: &Engine,
-    index: &Index,
-    kind: Kind,
-    arguments: &[String],
-    scale: Scale,
-) -> Cost {
+pub fn query(index: &Index, kind: Kind, arguments: &[String], scale: Scale) -> Cost {
     let max_result_bytes = scale.elements << 10;
     let (mut last, mut longest, mut count) = (cpu_time(), Duration::ZERO, 0);
-    let mut checkpoint = || {
+    let mut checkpoint = |_| {
         let now = cpu_time();
         longest = longest.max(now.saturating_sub(last));
         last = now;
@@ -88,7 +90,7 @@ pub fn query(
         let context = Context {
             slots: &SlotSet::all(),
             statistics: None,
-            documents: &|key| engine.document(data::DOCUMENT_DB, key, 0),
+            may_group: true,
             checkpoint: &mut checkpoint,
             max_result_bytes,
         };

@@ -202,7 +202,7 @@ impl Search {
 
     fn run(&mut self, subject: Subject, words: &[String]) -> Ratios {
         let (engine, scale) = (&self.session.engine, self.scale);
-        let query = |kind| indexes::query(engine, &self.index, kind, &words[1..], scale);
+        let query = |kind| indexes::query(&self.index, kind, &words[1..], scale);
         let cost = match subject {
             Subject::Command(_, command) => self.run_command(command, words),
             Subject::Index(IndexRequest::Create) => indexes::create(engine, &words[1], &words[2..]),

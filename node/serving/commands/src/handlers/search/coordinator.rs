@@ -4,7 +4,6 @@
 //! once. A leader answers only for exactly those slots and that definition, or not at all. The whole
 //! attempt is then repeated, until `standalone-timeout`.
 
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use quoris_engine::spec::KeyAccess;
 use quoris_engine::{CommandError, Result};
 use quoris_resp::Reply;
 use quoris_search::{Definition, Kind, Request, Statistics};
+use quoris_types::version::PARTIAL_GROUPS;
 use tokio::time::{Instant, sleep};
 
 use super::parts::{HeldRequest, RETRY_CODE, Step, Task, UNAVAILABLE};
@@ -101,9 +101,21 @@ async fn attempt(
     arguments: &[&[u8]],
 ) -> Result<Collected> {
     let topology = cx.gateway.cluster.view.topology();
-    let shards = cx.server.search.assignments(&topology);
+    let assignments = cx.server.search.assignments(&topology);
+    // A rule for a prefix of the index, or for its database, puts all those keys into one slot.
+    let slots =
+        definition.prefixes().iter().map(|prefix| topology.colocation().colocated_slot(db, prefix));
+    let slots: Option<Vec<_>> = slots.collect();
+    let may_have_documents = |shard: &&Assignment| {
+        slots.as_ref().is_none_or(|slots| slots.iter().any(|slot| shard.slots.contains(*slot)))
+    };
+    let shards: Vec<_> = assignments.iter().filter(may_have_documents).collect();
     let mut task = Task {
-        step: if kind == Kind::Keys { Step::Delete } else { Step::Execute },
+        step: match kind {
+            Kind::Keys => Step::Delete,
+            Kind::Aggregate if topology.cluster_version() >= PARTIAL_GROUPS => Step::Group,
+            _ => Step::Execute,
+        },
         kind,
         db,
         id,
@@ -121,7 +133,7 @@ async fn attempt(
         for output in ask_all(&Task { step: Step::Statistics, ..task.clone() }).await? {
             statistics.merge(Statistics::decode(&output).map_err(failure)?);
         }
-        task.statistics = Some(Rc::new(statistics));
+        task.statistics = Some(Arc::new(statistics));
     }
     let outputs = ask_all(&task).await?;
     Ok(Collected { task, definition, outputs })
@@ -131,7 +143,7 @@ fn is_query(kind: Kind) -> bool {
     matches!(kind, Kind::Search | Kind::Aggregate)
 }
 
-/// A search delays the writes of a shard as a script does, so it gets no more time than one.
+/// A shard has few workers, so a search gets no more time than a script.
 fn timeout_of(cx: &NodeCx<'_>, request: &Request, kind: Kind) -> Duration {
     let config = cx.gateway.config.borrow();
     let default = is_query(kind).then(|| config.search_timeout());

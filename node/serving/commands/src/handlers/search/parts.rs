@@ -10,9 +10,7 @@ use quoris_engine::{Args, CommandError, Result, SlotSet, error, options};
 use quoris_gateway::remote::RemoteCommand;
 use quoris_gateway::{Followers, HeldMemory, Outcome};
 use quoris_resp::Writer;
-use quoris_search::{
-    Context, Definition, Error, Interrupted, Kind, Part, Progress, Request, Statistics, merge,
-};
+use quoris_search::{Checkpoint, Context, Error, Kind, Part, Progress, Request, Statistics, merge};
 use quoris_shard::{IndexError, IndexRead, IndexState, IndexView};
 use tokio::time::{Instant, timeout_at};
 
@@ -27,7 +25,7 @@ pub(super) const RETRY_CODE: &str = "TRYAGAIN";
 pub(super) const UNAVAILABLE: CommandError = CommandError::fixed(
     "TRYAGAIN The search has no complete result: a shard has no leader, or its keys are moving",
 );
-const OVERLOADED: CommandError =
+pub(super) const OVERLOADED: CommandError =
     CommandError::fixed("TRYAGAIN Too many searches are waiting for a shard");
 const OUT_OF_MEMORY: CommandError = CommandError::fixed(
     "OOM The index does not fit into the memory of a shard; it is built again once there is more",
@@ -37,7 +35,7 @@ const DOCUMENTS_UNKNOWN: CommandError = CommandError::fixed(
 );
 
 /// The steps and kinds of requests, at the positions by which they are sent.
-const STEPS: [Step; 3] = [Step::Statistics, Step::Execute, Step::Delete];
+const STEPS: [Step; 4] = [Step::Statistics, Step::Execute, Step::Delete, Step::Group];
 const KINDS: [Kind; 5] = [Kind::Search, Kind::Aggregate, Kind::TagValues, Kind::Info, Kind::Keys];
 
 /// `QUORIS.SEARCH step kind db index colocation timeout bytes slots statistics argument [argument …]`
@@ -69,6 +67,8 @@ pub(super) enum Step {
     Execute,
     /// Deletes a batch of the indexed keys. Returns nothing if it was the last.
     Delete,
+    /// Like `Execute`, but the part of an aggregation may have groups instead of rows.
+    Group,
 }
 
 /// What a coordinator asks of all shards.
@@ -85,20 +85,20 @@ pub(super) struct Task {
     pub(super) timeout: Duration,
     pub(super) result_bytes_max: usize,
     /// Those of all shards. Without them, a shard uses its own.
-    pub(super) statistics: Option<Rc<Statistics>>,
+    pub(super) statistics: Option<Arc<Statistics>>,
     pub(super) request: Rc<HeldRequest>,
 }
 
 /// A parsed request, whose memory counts as that of clients.
 pub(super) struct HeldRequest {
-    pub(super) parsed: Request,
+    pub(super) parsed: Arc<Request>,
     _memory: HeldMemory,
 }
 
 impl HeldRequest {
     pub(super) fn new(server: &Server, parsed: Request) -> Result<Rc<Self>> {
         let memory = server.gateway.clients.hold(parsed.memory_bytes())?;
-        Ok(Rc::new(HeldRequest { parsed, _memory: memory }))
+        Ok(Rc::new(HeldRequest { parsed: Arc::new(parsed), _memory: memory }))
     }
 }
 
@@ -155,7 +155,7 @@ impl Task {
             colocation: number(5)?,
             timeout: Duration::from_millis(number(6)?),
             result_bytes_max: (number(7)? as usize).min(server.shard.output_bytes_max() / 4),
-            statistics: statistics.transpose().map_err(failure)?.map(Rc::new),
+            statistics: statistics.transpose().map_err(failure)?.map(Arc::new),
             request: HeldRequest::new(server, request.map_err(failure)?)?,
         };
         Ok((task, slots))
@@ -168,24 +168,37 @@ impl Task {
         let start_by = Instant::now() + gateway.config.borrow().standalone_timeout();
         // A search that has waited for others must not be canceled just after it has started.
         let deadline = start_by + gateway.cluster.peers.timing().quorum_timeout() + self.timeout;
-        let read = Rc::new(IndexRead {
+        let read = IndexRead {
             db: *db,
             id: *id,
             slots,
             has_all_keys: Box::new(move |slots| gateway.routing.has_all_keys(slots, colocation)),
             accepts_incomplete: self.kind == Kind::Info,
-            start_by,
-        });
+        };
         let run = async {
-            if step != Step::Delete {
-                let output = server.service.read_index(&read, move |view| self.compute(&view));
-                return output.await.map_err(index_failure)?.map_err(failure);
-            }
-            let listed = server.service.read_index(&read, move |view| self.list_keys(&view));
-            let (definition, keys) = match listed.await {
-                Err(IndexError::Incomplete(IndexState::OutOfMemory)) => Err(DOCUMENTS_UNKNOWN),
-                listed => listed.map_err(index_failure)?.map_err(failure),
+            let view = match server.service.read_index(&read).await {
+                Err(IndexError::Incomplete(IndexState::OutOfMemory)) if step == Step::Delete => {
+                    Err(DOCUMENTS_UNKNOWN)
+                }
+                view => view.map_err(index_failure),
             }?;
+            let definition = Arc::clone(view.index.definition());
+            let job = Job {
+                view,
+                step,
+                request: Arc::clone(&self.request.parsed),
+                statistics: self.statistics.clone(),
+                result_bytes_max: self.result_bytes_max,
+            };
+            let output =
+                server.shard.search_workers().search(start_by, self.timeout, move |it| job.run(it));
+            let output = output.await.ok_or(OVERLOADED)?.map_err(failure)?;
+            if step != Step::Delete {
+                return Ok(output);
+            }
+            let listed = Part::decode(&output)
+                .and_then(|part| merge(&self.request.parsed, &definition, vec![part]));
+            let keys = listed.map_err(failure)?.keys().to_vec();
             match server.gateway.min_replicas.followers() {
                 Followers::Enough => {}
                 Followers::Awaited => return Err(UNAVAILABLE),
@@ -201,50 +214,38 @@ impl Task {
         };
         timeout_at(deadline, run).await.unwrap_or(Err(UNAVAILABLE))
     }
+}
 
-    fn compute(&self, view: &IndexView<'_>) -> quoris_search::Result<Vec<u8>> {
-        if self.step == Step::Execute {
-            return Ok(self.execute(view)?.encode());
+/// A [`Task`] with its index, which can run on any thread.
+struct Job {
+    view: IndexView,
+    step: Step,
+    request: Arc<Request>,
+    statistics: Option<Arc<Statistics>>,
+    result_bytes_max: usize,
+}
+
+impl Job {
+    fn run(&self, checkpoint: Checkpoint<'_>) -> quoris_search::Result<Vec<u8>> {
+        let IndexView { index, state, slots } = &self.view;
+        if self.step == Step::Statistics {
+            return Ok(index.term_statistics(&self.request, slots, checkpoint)?.encode());
         }
-        let checkpoint = &mut self.checkpoint(view);
-        Ok(view.index.term_statistics(&self.request.parsed, view.slots, checkpoint)?.encode())
-    }
-
-    fn list_keys(
-        &self,
-        view: &IndexView<'_>,
-    ) -> quoris_search::Result<(Arc<Definition>, Vec<Vec<u8>>)> {
-        let (definition, parts) = (view.index.definition(), vec![self.execute(view)?]);
-        Ok((
-            Arc::clone(definition),
-            merge(&self.request.parsed, definition, parts)?.keys().to_vec(),
-        ))
-    }
-
-    fn execute(&self, view: &IndexView<'_>) -> quoris_search::Result<Part> {
         let context = Context {
-            slots: view.slots,
+            slots,
             statistics: self.statistics.as_deref(),
-            documents: &|key| view.engine.document(self.db, key, view.engine.last_stamp().now_ms),
-            checkpoint: &mut self.checkpoint(view),
+            may_group: self.step == Step::Group,
+            checkpoint,
             max_result_bytes: self.result_bytes_max,
         };
-        let mut part = view.index.execute(&self.request.parsed, context)?;
-        part.set_progress(match view.state {
+        let mut part = index.execute(&self.request, context)?;
+        part.set_progress(match *state {
             IndexState::Ready => Progress::Complete,
             IndexState::Building { progress } => Progress::Building(progress),
             IndexState::OutOfMemory => Progress::OutOfMemory,
             IndexState::Disabled => return Err(Error::Disabled),
         });
-        Ok(part)
-    }
-
-    fn checkpoint<'a>(
-        &self,
-        view: &'a IndexView<'_>,
-    ) -> impl FnMut() -> std::result::Result<(), Interrupted> + use<'a> {
-        let (deadline, checkpoint) = (Instant::now() + self.timeout, view.checkpoint);
-        move || if Instant::now() < deadline { checkpoint() } else { Err(Interrupted) }
+        Ok(part.encode())
     }
 }
 
@@ -265,7 +266,6 @@ fn index_failure(error: IndexError) -> CommandError {
         )),
         IndexError::Incomplete(IndexState::OutOfMemory) => OUT_OF_MEMORY,
         IndexError::Incomplete(IndexState::Disabled) => failure(Error::Disabled),
-        IndexError::Overloaded => OVERLOADED,
         _ => UNAVAILABLE,
     }
 }

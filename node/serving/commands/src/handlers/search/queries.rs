@@ -1,15 +1,17 @@
 //! The commands that read an index.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use quoris_engine::spec::{Categories, Flags, Group, KeyAccess, Spec, Traits, integer, string};
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::Outcome;
 use quoris_gateway::registry::Required;
 use quoris_resp::{Protocol, Reply, Writer};
-use quoris_search::{CursorAccess, Error, Kind, Part, merge, merge_aggregation};
+use quoris_search::{Checkpoint, CursorAccess, Error, Kind, Part, merge, merge_aggregation};
+use tokio::time::Instant;
 
 use super::coordinator::{Collected, collect};
+use super::parts::{OVERLOADED, Task};
 use super::{Call, defer, failure, spec};
 use crate::all_nodes::run_on_peers;
 use crate::declare::{NodeCommand, NodeCx, Scope};
@@ -111,30 +113,63 @@ const CURSOR_OF_PEER: NodeCommand = NodeCommand::new(
 fn query(cx: &NodeCx<'_>, args: Args<'_>, kind: Kind) -> Result<Outcome> {
     defer(cx, args, async move |cx, call| {
         let Collected { task, definition, outputs } = collect(cx, &call, kind).await?;
-        let result =
-            decode(outputs).and_then(|parts| merge(&task.request.parsed, &definition, parts));
-        let result = result.map_err(failure)?;
-        cx.reply(|reply| result.write(reply))
+        let request = Arc::clone(&task.request.parsed);
+        let write = move |parts, out: &mut Writer<'_>, _: Checkpoint<'_>| {
+            merge(&request, &definition, parts).map(|reply| reply.write(out))
+        };
+        let (output, ()) = combine(cx, &task, outputs, write).await?;
+        cx.reply(|reply| reply.raw(&output))
     })
 }
 
-fn decode(outputs: Vec<Vec<u8>>) -> quoris_search::Result<Vec<Part>> {
-    outputs.into_iter().map(|output| Part::decode(&output)).collect()
+/// Decodes the outputs of the shards, and passes them to `write`. Returns what that has written.
+async fn combine<T: Send + 'static>(
+    cx: &NodeCx<'_>,
+    task: &Task,
+    outputs: Vec<Vec<u8>>,
+    write: impl Fn(Vec<Part>, &mut Writer<'_>, Checkpoint<'_>) -> quoris_search::Result<T>
+    + Send
+    + 'static,
+) -> Result<(Vec<u8>, T)> {
+    /// The estimated time to decode and to write a byte of a part.
+    const BYTE_NS: usize = 5;
+    let protocol = cx.session.options.protocol.get();
+    let job = move |checkpoint: Checkpoint<'_>| {
+        checkpoint(BYTE_NS * outputs.iter().map(Vec::len).sum::<usize>())
+            .map_err(|_| Error::Interrupted)?;
+        let parts = outputs
+            .iter()
+            .map(|output| Part::decode(output))
+            .collect::<quoris_search::Result<_>>()?;
+        let mut output = Vec::new();
+        let result = write(parts, &mut Writer::new(&mut output, protocol), checkpoint)?;
+        Ok((output, result))
+    };
+    let start_by = Instant::now() + cx.gateway.config.borrow().standalone_timeout();
+    let result = cx.server.shard.search_workers().search(start_by, task.timeout, job).await;
+    result.ok_or(OVERLOADED)?.map_err(failure)
 }
 
 fn aggregate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     defer(cx, args, async |cx, call| {
         let Collected { task, outputs, .. } = collect(cx, &call, Kind::Aggregate).await?;
-        let (search, request) = (&cx.server.search, Rc::clone(&task.request));
+        let (search, request) = (&cx.server.search, Arc::clone(&task.request.parsed));
         let bytes_max = cx.server.shard.output_bytes_max() / 2;
-        let result = search.compute(task.timeout, move |checkpoint| {
-            merge_aggregation(&request.parsed, decode(outputs)?, checkpoint, bytes_max)
-        });
-        let (result, mut output) = (result.await.map_err(failure)?, Vec::new());
-        let (user, index) = (&cx.session.auth.user_name(), &task.id.to_be_bytes());
-        let access = CursorAccess { user, index, now_ms: search.now_ms() };
-        let writer = &mut Writer::new(&mut output, cx.session.options.protocol.get());
-        search.cursors.borrow_mut().reply(result, access, bytes_max, writer).map_err(failure)?;
+        let write = move |parts, out: &mut Writer<'_>, checkpoint: Checkpoint<'_>| {
+            merge_aggregation(&request, parts, checkpoint, bytes_max)
+                .map(|it| it.write_unless_cursor(out))
+        };
+        let (mut output, with_cursor) = combine(cx, &task, outputs, write).await?;
+        if let Some(result) = with_cursor {
+            let (user, index) = (&cx.session.auth.user_name(), &task.id.to_be_bytes());
+            let access = CursorAccess { user, index, now_ms: search.now_ms() };
+            let writer = &mut Writer::new(&mut output, cx.session.options.protocol.get());
+            search
+                .cursors
+                .borrow_mut()
+                .reply(result, access, bytes_max, writer)
+                .map_err(failure)?;
+        }
         cx.reply(|reply| reply.raw(&output))
     })
 }

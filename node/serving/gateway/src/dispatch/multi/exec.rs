@@ -352,7 +352,9 @@ impl Runner<'_> {
             return Err(Refusal::AFTER_BATCH);
         }
         if writes || self.has_joined_batch {
-            self.prepare_to_join_batch(output)?;
+            self.prepare_to_join_batch(output, || {
+                transaction.requests().any(|(_, request)| service.waits_for_index(&request))
+            })?;
         }
         let mut stamp_ms = None;
         if has_checks {

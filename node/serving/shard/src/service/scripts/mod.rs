@@ -24,7 +24,6 @@ mod copies;
 mod execute;
 mod fiber;
 mod run;
-mod search;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -39,7 +38,6 @@ use quoris_shard_api::RunningScript;
 use tokio::time::Instant;
 
 pub(super) use self::run::Control;
-pub use self::search::{IndexError, IndexRead, IndexView};
 
 /// How long a script runs before it yields.
 const TIME_SLICE: Duration = Duration::from_millis(5);
@@ -72,8 +70,6 @@ pub(crate) struct ScriptState {
     /// The tasks that are waiting to apply or execute entries.
     idle_wakers: RefCell<Vec<Waker>>,
     copies: copies::CopyState,
-    /// Searches queue for this. It has the time before which the next one must not start.
-    search_turn: tokio::sync::Mutex<Option<Instant>>,
 }
 
 /// Why the node ends a script.
@@ -114,7 +110,6 @@ impl ScriptState {
             function_request: RefCell::default(),
             idle_wakers: RefCell::default(),
             copies: copies::CopyState::new(),
-            search_turn: tokio::sync::Mutex::default(),
         }
     }
 

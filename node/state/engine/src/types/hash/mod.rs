@@ -19,6 +19,8 @@ mod timed;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use triomphe::Arc;
+
 use self::timed::TimedHash;
 use super::encoding::Encoding;
 use super::packed::{Element, Encoded, Entries};
@@ -59,7 +61,8 @@ pub struct Hash {
 #[derive(Clone, Debug)]
 enum Repr {
     Listpack(Entries<2>),
-    Table(Box<Table<2>>),
+    /// A search index shares it.
+    Table(Arc<Table<2>>),
     Timed(Box<TimedHash>),
 }
 
@@ -75,12 +78,27 @@ impl Hash {
     pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {
         match &mut self.repr {
             Repr::Listpack(_) => None,
-            Repr::Table(table) => table.defragment(from, work),
+            Repr::Table(table) => Arc::get_mut(table)?.defragment(from, work),
             Repr::Timed(timed) => match &mut **timed {
                 TimedHash::Listpack(_) => None,
                 TimedHash::Table(timed) => timed.table.defragment(from, work),
             },
         }
+    }
+
+    /// Moves a table that a clone shares to storage of its own, which [`Hash::defragment`] does not.
+    pub(crate) fn unshare(&mut self) {
+        if let Repr::Table(table) = &mut self.repr
+            && !table.is_unique()
+        {
+            Arc::make_mut(table).unshare();
+        }
+    }
+
+    /// Estimates the memory that a clone does not share.
+    pub(crate) fn cloned_bytes(&self) -> usize {
+        let lists = || size_of::<Table<2>>() * 4 + self.len() / 64;
+        self.packed_bytes() + if self.is_timed() { lists() } else { 0 }
     }
 
     /// Returns the number of fields, including expired ones.
@@ -193,6 +211,7 @@ impl Hash {
                 entries.push(&[field, value]);
             }
             Repr::Table(table) => {
+                let table = Arc::make_mut(table);
                 return match table.locate(&field) {
                     Ok(index) => {
                         table.replace(index, &value);
@@ -232,7 +251,7 @@ impl Hash {
         let entry = [field, value].map(Encoded::new);
         match &mut self.repr {
             Repr::Listpack(entries) => entries.push(&entry),
-            Repr::Table(table) => return table.append(&entry),
+            Repr::Table(table) => return Arc::make_mut(table).append(&entry),
             Repr::Timed(timed) => return timed.append_unchecked(&entry, expire_time_ms),
         }
         true
@@ -242,7 +261,7 @@ impl Hash {
     pub fn reserve_for_load(&mut self, fields: usize, bytes: usize) {
         match &mut self.repr {
             Repr::Listpack(entries) => entries.reserve(bytes),
-            Repr::Table(table) => table.reserve(fields),
+            Repr::Table(table) => Arc::make_mut(table).reserve(fields),
             Repr::Timed(_) => {}
         }
     }
@@ -269,7 +288,7 @@ impl Hash {
             }
             Repr::Table(table) => {
                 let Some(index) = table.find(&field) else { return false };
-                table.swap_remove(index);
+                Arc::make_mut(table).swap_remove(index);
             }
             Repr::Timed(timed) => {
                 if !timed.remove(&field) {
@@ -335,7 +354,7 @@ impl Hash {
                 for pair in entries.iter() {
                     table.push(&pair.map(Encoded::new));
                 }
-                self.repr = Repr::Table(Box::new(table));
+                self.repr = Repr::Table(Arc::new(table));
             }
             Repr::Table(_) => {}
             Repr::Timed(timed) => {
@@ -349,7 +368,9 @@ impl Hash {
     pub fn convert_to_timed(&mut self) {
         self.repr = match core::mem::take(&mut self.repr) {
             Repr::Listpack(entries) => Repr::Timed(Box::new(TimedHash::from_listpack(&entries))),
-            Repr::Table(table) => Repr::Timed(Box::new(TimedHash::from_table(*table))),
+            Repr::Table(table) => {
+                Repr::Timed(Box::new(TimedHash::from_table(Arc::unwrap_or_clone(table))))
+            }
             timed @ Repr::Timed(_) => timed,
         };
     }
@@ -362,7 +383,7 @@ impl Hash {
             && timed.expiry_index.is_empty()
         {
             let table = core::mem::replace(&mut timed.table, Table::new([0; 16]));
-            self.repr = Repr::Table(Box::new(table));
+            self.repr = Repr::Table(Arc::new(table));
         }
     }
 
@@ -396,7 +417,7 @@ impl Hash {
     pub fn prefetch(&self) {
         match &self.repr {
             Repr::Listpack(entries) => entries.prefetch(),
-            Repr::Table(table) => prefetch_whole(table.as_ref()),
+            Repr::Table(table) => prefetch_whole::<Table<2>>(table),
             Repr::Timed(timed) => prefetch_whole(timed.as_ref()),
         }
     }

@@ -48,6 +48,11 @@ impl<const WIDTH: usize> Table<WIDTH> {
         self.records.defragment(from, work)
     }
 
+    /// Copies the records, so that no clone shares them.
+    pub fn unshare(&mut self) {
+        self.records.unshare();
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         self.records.len()
