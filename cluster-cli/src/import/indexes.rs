@@ -1,7 +1,7 @@
 //! The definitions of search indexes. Like [functions](super::functions), they are compared and
 //! copied as a whole.
 
-use std::collections::{BTreeSet, btree_map::Entry};
+use std::collections::btree_map::Entry;
 
 use quoris_types::ReplyCode;
 
@@ -85,7 +85,6 @@ async fn read_source(
     omissions: &mut Omissions,
 ) -> CliResult<Option<Indexes>> {
     let (mut indexes, mut refusals) = (Indexes::new(), Refusals::new());
-    let mut with_synonyms = BTreeSet::new();
     for master in servers(source) {
         let mut server = connect(source, master).await?;
         let earlier_count = server.count().await?;
@@ -110,7 +109,6 @@ async fn read_source(
         if catalog.lacks_aliases {
             omissions.note("any aliases of search indexes, which the source cannot list".into());
         }
-        with_synonyms.extend(catalog.with_synonyms);
         refusals.extend(catalog.unreadable);
         for (name, index) in catalog.indexes {
             let name = name.mapped(selection);
@@ -128,7 +126,6 @@ async fn read_source(
         }
     }
     indexes.retain(|name, _| !refusals.contains_key(name));
-    with_synonyms.iter().for_each(|name| omissions.add(format!("the synonyms of {name}")));
     add_refusals(refusals, omissions);
     Ok(Some(indexes))
 }

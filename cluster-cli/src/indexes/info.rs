@@ -12,8 +12,9 @@ use crate::connect::ReplyExt as _;
 pub const UNREPORTED: &str = "PHONETIC, TEMPORARY, SKIPINITIALSCAN, EF_RUNTIME and EPSILON";
 
 /// The options of a field that have no value.
-pub const FLAGS: [&str; 8] = [
+pub const FLAGS: [&str; 9] = [
     "CASESENSITIVE",
+    "IGNOREACCENTS",
     "INDEXEMPTY",
     "INDEXMISSING",
     "NOINDEX",

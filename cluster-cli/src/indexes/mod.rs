@@ -12,14 +12,17 @@ use std::{
 
 use quoris_diagnostics::status::{info_number, parse_info};
 use quoris_resp::Reply;
-use quoris_topology::IndexRecord;
+use quoris_topology::{IndexRecord, Synonym};
 use quoris_types::ReplyCode;
 
 use self::definition::Definition;
 pub use self::info::UNREPORTED;
 use crate::{
     args::selection::Selection,
-    connect::{Connection, ReplyExt as _, connection::is_transient},
+    connect::{
+        Connection, ReplyExt as _,
+        connection::{is_transient, is_unknown_command},
+    },
     error::{CliError, CliResult},
 };
 
@@ -29,6 +32,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_FIELD: &str = "quoris-end-of-schema";
 
 type Arguments = Vec<Vec<u8>>;
+/// Pairs of a group and one of its words.
+type Synonyms = BTreeSet<(Vec<u8>, Vec<u8>)>;
 
 /// An error reply that a retry would not change.
 #[derive(Clone, Debug)]
@@ -62,6 +67,7 @@ pub struct Index {
     /// The arguments of `FT.CREATE` that follow the name.
     arguments: Arguments,
     aliases: BTreeSet<Vec<u8>>,
+    synonyms: Synonyms,
 }
 
 impl Index {
@@ -85,7 +91,15 @@ pub fn from_records(records: &[IndexRecord]) -> Indexes {
     let convert = |record: &IndexRecord| {
         let arguments = record.arguments.iter().map(|it| it.0.clone()).collect();
         let aliases = record.aliases.iter().map(|it| it.0.clone()).collect();
-        (IndexName { db: record.db, name: record.name.0.clone() }, Index { arguments, aliases })
+        let synonyms = record
+            .synonyms
+            .iter()
+            .map(|Synonym(word, group)| (group.0.clone(), word.0.clone()))
+            .collect();
+        (
+            IndexName { db: record.db, name: record.name.0.clone() },
+            Index { arguments, aliases, synonyms },
+        )
     };
     records.iter().map(convert).collect()
 }
@@ -96,7 +110,6 @@ pub struct Catalog {
     pub indexes: Indexes,
     /// The indexes whose definitions are not understood.
     pub unreadable: Refusals,
-    pub with_synonyms: BTreeSet<IndexName>,
     /// Redis before 8.10 cannot list aliases.
     pub lacks_aliases: bool,
 }
@@ -183,11 +196,14 @@ impl IndexServer {
         let aliases = self.call(0, &[b"FT.ALIASLIST", name]).await?;
         catalog.lacks_aliases |= aliases.is_err();
         let aliases = aliases.iter().flat_map(strings).collect();
-        if self.call(0, &[b"FT.SYNDUMP", name]).await?.is_ok_and(|it| !it.items().is_empty()) {
-            catalog.with_synonyms.insert(key.clone());
-        }
-        match arguments {
-            Ok(arguments) => drop(catalog.indexes.insert(key, Index { arguments, aliases })),
+        let synonyms = match self.call(0, &[b"FT.SYNDUMP", name]).await? {
+            Ok(reply) => Ok(parse_synonyms(&reply)),
+            Err(Refused(error)) if is_unknown_command(&error) => Ok(Synonyms::new()),
+            Err(Refused(error)) => Err(format!("FT.SYNDUMP: {error}")),
+        };
+        match arguments.and_then(|arguments| Ok(Index { arguments, aliases, synonyms: synonyms? }))
+        {
+            Ok(index) => drop(catalog.indexes.insert(key, index)),
             Err(reason) => drop(catalog.unreadable.insert(key, reason)),
         }
         Ok(())
@@ -216,12 +232,12 @@ impl IndexServer {
         Ok(error.filter(|error| !error.0.contains(PROBE_FIELD)).map_or(Ok(()), Err))
     }
 
-    /// Gives the server the indexes and aliases of `wanted`, replacing those with the same names,
-    /// and verifies that it lists them. `previous` is what an earlier call has copied: what it has
+    /// Gives the server the indexes, aliases and synonyms of `wanted`, replacing those with the same
+    /// names, and verifies that it lists them. `previous` is what an earlier call has copied: what it has
     /// beyond `wanted` is removed. No key is deleted.
     ///
     /// An index that Redis had before the first call is extended but never replaced, because it can
-    /// have synonyms and [options](UNREPORTED) that no copy carries.
+    /// have [options](UNREPORTED) that no copy carries.
     pub async fn apply(&mut self, wanted: &Indexes, previous: &Indexes) -> CliResult<Refusals> {
         self.remove_outdated(wanted, previous).await?;
         let refuse_all =
@@ -236,8 +252,13 @@ impl IndexServer {
             let is_equal = |other: &Indexes| {
                 other.get(name).is_some_and(|other| other.arguments == index.arguments)
             };
+            // Only a new index loses synonyms.
+            let has_outdated_synonyms =
+                previous.get(name).is_some_and(|old| !old.synonyms.is_subset(&index.synonyms));
             let exists = before.contains(name);
-            let answer = if exists && (is_equal(&before.indexes) || is_equal(previous)) {
+            let answer = if has_outdated_synonyms {
+                self.replace(name, index, &before).await?
+            } else if exists && (is_equal(&before.indexes) || is_equal(previous)) {
                 Ok(())
             } else if exists && !self.is_quoris {
                 match before.fields_to_add(name, index) {
@@ -250,6 +271,11 @@ impl IndexServer {
                 }
             } else {
                 self.replace(name, index, &before).await?
+            };
+            let answer = if answer.is_ok() {
+                self.add_synonyms(name, &index.synonyms).await?
+            } else {
+                answer
             };
             if let Err(error) = answer {
                 refusals.insert(name.clone(), error.0);
@@ -330,6 +356,24 @@ impl IndexServer {
         Ok(self.call(name.db, &command).await?.map(drop))
     }
 
+    /// Adds those that the index lacks.
+    async fn add_synonyms(&mut self, name: &IndexName, wanted: &Synonyms) -> Answer {
+        if wanted.is_empty() {
+            return Ok(Ok(()));
+        }
+        let existing = self.call(name.db, &[b"FT.SYNDUMP", &name.name]).await?;
+        let existing = existing.map(|it| parse_synonyms(&it)).unwrap_or_default();
+        let missing: Vec<_> = wanted.difference(&existing).collect();
+        for pairs in missing.chunk_by(|left, right| left.0 == right.0) {
+            let mut command: Vec<&[u8]> = vec![b"FT.SYNUPDATE", &name.name, &pairs[0].0];
+            command.extend(pairs.iter().map(|(_, word)| &word[..]));
+            if let Err(error) = self.call(name.db, &command).await? {
+                return Ok(Err(Refused(format!("synonyms: {}", error.0))));
+            }
+        }
+        Ok(Ok(()))
+    }
+
     async fn add_aliases(&mut self, name: &IndexName, aliases: &BTreeSet<Vec<u8>>) -> Answer {
         for alias in aliases {
             if let Err(error) = self.call(name.db, &[b"FT.ALIASUPDATE", alias, &name.name]).await? {
@@ -366,10 +410,25 @@ impl IndexServer {
 
 /// Parses an element of the reply to `FT._DEFINITIONS`.
 fn parse_definition(reply: &Reply) -> Option<(IndexName, Index)> {
-    let [db, arguments, aliases, ..] = reply.items() else { return None };
+    let [db, arguments, aliases, rest @ ..] = reply.items() else { return None };
     let mut arguments = strings(arguments);
     let name = IndexName { db: db.as_integer()?.try_into().ok()?, name: arguments.next()? };
-    Some((name, Index { arguments: arguments.collect(), aliases: strings(aliases).collect() }))
+    let synonyms = rest.first().map(parse_synonyms).unwrap_or_default();
+    Some((
+        name,
+        Index { arguments: arguments.collect(), aliases: strings(aliases).collect(), synonyms },
+    ))
+}
+
+/// Parses the reply to `FT.SYNDUMP`.
+fn parse_synonyms(reply: &Reply) -> Synonyms {
+    let words = reply
+        .items()
+        .as_chunks()
+        .0
+        .iter()
+        .filter_map(|[word, groups]| Some((word.as_bytes()?, groups)));
+    words.flat_map(|(word, groups)| strings(groups).map(|group| (group, word.to_vec()))).collect()
 }
 
 fn strings(list: &Reply) -> impl Iterator<Item = Vec<u8>> {

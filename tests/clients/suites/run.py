@@ -32,32 +32,41 @@ EXCLUSIONS = {
         "cuckoo filters, count-min sketches, t-digests and top-k are not implemented":
             "bloom.py::test_cf_* bloom.py::test_cms* bloom.py::test_tdigest_* bloom.py::test_topk* "
             "bloom.py::test_create bloom.py::test_bf_reserve bloom.py::test_bf_false_flags_are_not_sent",
-        "FT.HYBRID is not implemented": "HybridSearch::* test_hybrid_search_query_with_pipeline",
-        "SVS-VAMANA is not implemented": "WithVamana::*",
         "shapes are not implemented": "test_geoshape*",
-        "suggestions, spelling, synonyms and highlighting are not implemented":
-            "test_auto_complete test_spell* test_dict_operations test_syn* test_summarize "
-            "test_parsed_commands_execute_in_pipeline",
-        "phonetic matching and Chinese are not implemented": "test_phonetic_matcher test_search_chinese_*",
-        "FT.EXPLAIN and FT.PROFILE are not implemented": "test_explain test_dialect TestProfile::*",
+        "suggestions and dictionaries are not implemented":
+            "test_auto_complete test_spell_check test_dict_operations test_parsed_commands_execute_in_pipeline",
+        "phonetic matching is not implemented": "test_phonetic_matcher",
+        "it expects a Chinese word to be found only with LANGUAGE chinese": "test_search_chinese_tokenization",
+        "it expects a summary of two words to lack the second": "test_summarize",
+        "it expects SKIPINITIALSCAN to keep a synonym from older documents": "test_synupdate",
+        "it expects a syntax error where the error names the wrong type of a field": "::test_dialect",
+        "it expects a timeout to give a partial result": "test_hybrid_search_query_with_timeout",
+        "FT.HYBRID has no cursors": "test_hybrid_search_query_with_cursor",
         "the deprecated FT.CONFIG, FT.DEL and FT.MGET are not implemented": "test_dialect_config ::test_client ::test_get",
-        "they expect the client's default protocol, which this run overrides": "_resp3_bytes_keys",
+        "they expect the client's default protocol, which this run overrides":
+            "_resp3_bytes_keys test_profile_field_encodings",
         "it uses _FT.DEBUG": "test_search_query_with_timeout",
         "every replica builds an index from all keys, so SKIPINITIALSCAN is refused": "test_skip_initial_scan",
-        "it has searches and writes in one transaction": "test_search_commands_in_pipeline",
-        "it expects the first document to be the oldest, not the one with the least key": "test_aggregations_groupby",
+        "they have searches and writes in one transaction":
+            "test_search_commands_in_pipeline test_hybrid_search_query_with_pipeline",
+        "they expect the first document to be the oldest, not the one with the least key":
+            "test_aggregations_groupby _query_with_vsim_knn _query_with_combine _query_with_load "
+            "_query_with_load_and_apply",
         "it expects the score of TFIDF, but the default scorer is BM25STD": "test_aggregations_add_scores",
     },
     "redisvl": {
-        "FT.HYBRID is not implemented": "hybrid.py::*",
-        "SVS-VAMANA is not implemented": "svs_integration.py::*",
         "they test models, not the server": "vectorizer*.py::* reranker*.py::*",
+        "they store vectors of another type than their index has, or misuse RedisVL itself":
+            "test_load_data_leanvec test_vector_query_leanvec test_from_existing_leanvec "
+            "test_leanvec_compression_types test_create_svs_with_compression_advisor "
+            "TestSVSQuerying::test_query_with_filters",
         "they start a Redis Cluster in Docker": "cluster*.py::*",
         "they need a real embedding model":
             "test_complex_filters drop_documents test_cache_filtering test_cache_index_overwrite "
             "test_no_key_collision_on_identical_prompts test_semantic_add_and_get_relevant "
             "distance_thresholds_get_two test_threshold_filter_applies_before_max_k_truncation",
-        "they always skip themselves": "::test_text_in semantic_router.py::test_different_vector_dtypes",
+        "they always skip themselves":
+            "::test_text_in semantic_router.py::test_different_vector_dtypes test_hybrid_*_not_available*",
     },
 }
 
@@ -109,7 +118,8 @@ def run(suite, address, arguments):
     print(source.name, *arguments[:2], flush=True)
     command = [sys.executable, "-B", "-m", "pytest", "-q", "--capture=fd", "--tb=short", "--timeout=600",
                "-o", "log_cli=false", "--disable-warnings", "-p", "run", *arguments]
-    variables = {"PYTHONPATH": f"{HERE}:{HERE / 'stubs'}", "SUITE": suite, "SUITE_SERVER": address}
+    variables = {"PYTHONPATH": f"{HERE}:{HERE / 'stubs'}", "SUITE": suite, "SUITE_SERVER": address,
+                 "REDISVL_TEST_SVS": "1"}
     return subprocess.run(command, cwd=source, env={**os.environ, **variables}).returncode
 
 

@@ -2,7 +2,8 @@
 //! gives the replies of a fresh build, and three shards give those of one.
 //!
 //! The first line of an input has the arguments of `FT.CREATE`. Each other line is `FT.SEARCH`,
-//! `FT.AGGREGATE`, `FT.TAGVALS`, `FT.INFO`, `FT.ALTER`, or a line of the [`commands`] target.
+//! `FT.AGGREGATE`, `FT.HYBRID`, `FT.SPELLCHECK`, `FT.TAGVALS`, `FT.INFO`, `FT.ALTER`, or a line of the
+//! [`commands`] target.
 
 use std::sync::{Arc, LazyLock};
 
@@ -33,6 +34,8 @@ pub fn check(input: &[u8]) -> bool {
         match &name[..] {
             b"FT.SEARCH" => request(Kind::Search),
             b"FT.AGGREGATE" => request(Kind::Aggregate),
+            b"FT.HYBRID" => request(Kind::Hybrid),
+            b"FT.SPELLCHECK" => request(Kind::Spellcheck),
             b"FT.TAGVALS" => request(Kind::TagValues),
             b"FT.INFO" => request(Kind::Info),
             b"FT.ALTER" => match index.definition().altered(arguments) {

@@ -29,6 +29,7 @@ fn create_indexes(node: &Node) {
             "HSET doc:1 title apples",
             "FT.CREATE docs PREFIX 1 doc: SCHEMA title TEXT SORTABLE",
             "FT.ALIASADD current docs",
+            "FT.SYNUPDATE docs fruit apples Pommes",
             "FT.CREATE old ON JSON SCHEMA $.v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
         ],
     );
@@ -44,7 +45,9 @@ fn change_indexes(node: &Node) {
         &[
             "FT.DROPINDEX old",
             "FT.ALTER docs SCHEMA ADD price NUMERIC",
-            "FT.CREATE new SCHEMA title TEXT",
+            "FT.SYNUPDATE docs other apples manzanas",
+            "FT.CREATE new SCHEMA title TEXT IGNOREACCENTS v VECTOR SVS-VAMANA 8 TYPE FLOAT32 DIM 2 \
+             DISTANCE_METRIC L2 COMPRESSION LVQ8",
             "FT.ALIASUPDATE current new",
         ],
     );
@@ -55,8 +58,10 @@ fn definitions(node: &Node) -> String {
 }
 
 fn assert_searchable(node: &Node) {
-    let reply = query(node.address(), "FT.SEARCH current apple NOCONTENT");
-    assert_eq!(describe(&reply.expect("the server replies")), "[1 doc:1]");
+    for search in ["FT.SEARCH current apple NOCONTENT", "FT.SEARCH docs pommes NOCONTENT"] {
+        let reply = query(node.address(), search);
+        assert_eq!(describe(&reply.expect("the server replies")), "[1 doc:1]");
+    }
 }
 
 #[test]

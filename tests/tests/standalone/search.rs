@@ -35,6 +35,7 @@ pub(super) fn count(client: &mut Client, query: &str) -> String {
 fn replies_do_not_depend_on_the_shards_or_the_port() {
     let queries = "FT.SEARCH i \"w1|w9\" WITHSCORES LIMIT 3 20; \
         FT.SEARCH i \"@g:{g1} -w2\" SORTBY n DESC RETURN 1 n; FT.TAGVALS i g; FT._LIST; \
+        FT.SPELLCHECK i wx; FT.SEARCH i w1 HIGHLIGHT SUMMARIZE LEN 2; FT.EXPLAINCLI i w1; \
         FT.AGGREGATE i * GROUPBY 1 @g REDUCE AVG 1 @n AS mean SORTBY 2 @mean DESC";
     let replies = [1, 3].map(|shards| {
         let cluster = start(shards, 1, &NO_TIMEOUT);
@@ -48,6 +49,51 @@ fn replies_do_not_depend_on_the_shards_or_the_port() {
     assert_eq!(replies[0], replies[1]);
     assert!(replies[0].starts_with("[90 d:"), "{}", replies[0]);
     assert!(replies[0].ends_with("[3 [g g2 mean 150.5] [g g1 mean 149.5] [g g0 mean 148.5]]"));
+}
+
+#[test]
+fn hybrid_search_and_its_profile_cover_all_shards() {
+    let cluster = start(3, 1, &NO_TIMEOUT);
+    let client = &mut connect(&cluster, 0);
+    let setup = "FT.CREATE i SCHEMA t TEXT v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2; \
+        HSET a t red v a; HSET b t blue v b; HSET c t red v c";
+    assert_eq!(client.call(setup), "OK; 2; 2; 2");
+    let query = "SEARCH red VSIM @v $v COMBINE RRF 2 CONSTANT 0 PARAMS 2 v c";
+    let results = "[total_results 3 results [[__key c __score 1.5] \
+        [__key a __score 1.33333333333] [__key b __score 0.5]] warnings [] execution_time ";
+    let reply = client.call(&format!("FT.HYBRID i {query}"));
+    assert!(reply.starts_with(results), "{reply}");
+    let profile = client.call(&format!("FT.PROFILE i HYBRID LIMITED QUERY {query}"));
+    assert!(profile[1..].starts_with(results) && profile.contains("K=10 nearest"), "{profile}");
+    assert_eq!(profile.matches("Total profile time").count(), 3);
+    assert_eq!(
+        client.call("FT.PROFILE i SEARCH LIMITED QUERY"),
+        "The QUERY keyword and a query are expected"
+    );
+}
+
+#[test]
+fn synonyms_belong_to_their_index() {
+    let mut cluster = start(3, 1, &NO_TIMEOUT);
+    let [first, second] = &mut [0, 1].map(|node| connect(&cluster, node));
+    let setup = "FT.CREATE i SCHEMA t TEXT; FT.ALIASADD j i; HSET a t sofa; HSET b t couch";
+    assert_eq!(first.call(setup), "OK; OK; 1; 1");
+    assert_eq!(
+        second.call("FT.SYNUPDATE j 1 SOFA couch; FT.SYNUPDATE i 2 SKIPINITIALSCAN sofa"),
+        "OK; OK"
+    );
+    let (check, expected) = (
+        "FT.SYNDUMP i; FT.ALIASLIST i; FT.SEARCH i sofa NOCONTENT",
+        "[couch [1] sofa [1 2]]; [j]; [2 a b]",
+    );
+    assert_eq!(first.call(check), expected);
+    let refused = first.call(&format!("FT.SYNUPDATE i 1 bench {}", "x".repeat(5000)));
+    assert!(refused.contains("must not exceed 4096 bytes"), "{refused}");
+    assert_eq!(first.call("FT.ALTER i SCHEMA ADD n NUMERIC"), "OK");
+    cluster.nodes[2].kill();
+    cluster.nodes[2].restart();
+    connect(&cluster, 2).wait_for(check, expected);
+    assert_eq!(first.call("FT.DROPINDEX i; FT.CREATE i SCHEMA t TEXT; FT.SYNDUMP i"), "OK; OK; []");
 }
 
 #[test]
@@ -272,6 +318,8 @@ fn gateway_that_lags_does_not_use_outdated_definitions() {
     }
     for (change, command, reply) in [
         ("FT.ALTER a SCHEMA ADD new TAG", "FT.SEARCH a @new:{x}", "[0]"),
+        ("FT.ALTER a SCHEMA ADD g AS t TEXT", "FT.SEARCH a y", "[0]"),
+        ("FT.SYNUPDATE a group x y", "FT.SEARCH a y NOCONTENT", "[1 a]"),
         ("FLUSHDB", "FT.SEARCH a *", "Index not found: a: no such index"),
         (CREATE, "FLUSHDB", "OK"),
     ] {
@@ -535,6 +583,21 @@ fn document_that_does_not_fit_fails_its_index_until_it_is_deleted() {
     assert!(count(client, "*").starts_with("OOM The index does not fit"));
     assert_eq!(client.call("DEL large"), "1");
     client.wait_for("FT.SEARCH i * LIMIT 0 0", "[1]");
+}
+
+#[test]
+fn index_is_not_built_again_while_its_document_cannot_fit() {
+    let node = Node::start_with_launcher(&["prlimit", "--data=600000000"], &NO_TIMEOUT);
+    let client = &mut Client::connect(node.address());
+    assert_eq!(client.call("FT.CREATE i SCHEMA t TEXT"), "OK");
+    // It grows in small steps, so that it is only a little too large.
+    let mut words = 200_000;
+    while !count(client, "*").starts_with("OOM") {
+        words += words / 4;
+        client.0.call(&["HSET", "large", "t", &"the ".repeat(words)]).expect("the server replies");
+    }
+    (0..100).for_each(|_| assert!(count(client, "*").starts_with("OOM")));
+    assert_eq!(node.log().matches("discarded a search index").count(), 1);
 }
 
 #[test]

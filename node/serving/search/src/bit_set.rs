@@ -93,7 +93,7 @@ impl BitSet {
 
     /// The least number from `start` on that is not a member.
     pub fn first_absent(&self, start: u32) -> u32 {
-        (start..).find(|number| !self.contains(*number)).expect("the set is finite")
+        (start..=u32::MAX).find(|number| !self.contains(*number)).expect("the set is finite")
     }
 
     pub fn add(&mut self, other: &BitSet) {
@@ -132,7 +132,7 @@ impl FromIterator<u32> for BitSet {
 pub(crate) struct Members<'a> {
     words: &'a [u64],
     index: usize,
-    /// What remains of word `index`.
+    /// The remaining bits of word `index`.
     word: u64,
 }
 

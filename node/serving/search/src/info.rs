@@ -264,11 +264,11 @@ fn attribute(field: &Field) -> Item<'_> {
             add("data_type", text(schema.element_name()));
             add("dim", Item::Integer(schema.dimensions as u64));
             add("distance_metric", text(schema.metric_name()));
-            if let Some(graph) = schema.graph {
-                add("M", Item::Integer(graph.m as u64));
-                add("ef_construction", Item::Integer(graph.ef_construction as u64));
-                add("ef_runtime", Item::Integer(graph.ef_runtime as u64));
+            for (name, value) in schema.graph_parameters() {
+                let name = if name == "M" { name.to_owned() } else { name.to_ascii_lowercase() };
+                add(&name, Item::Integer(value as u64));
             }
+            schema.compression().into_iter().for_each(|name| add("compression", text(name)));
         }
     }
     Item::Attribute(entries, field.flag_names().collect())

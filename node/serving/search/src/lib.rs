@@ -14,7 +14,7 @@
 //! 2. Each shard runs [`Index::execute`] for its slots, which gives a [`Part`].
 //! 3. The coordinator calls [`merge`], and writes the [`Reply`].
 //!
-//! For `FT.AGGREGATE`, step 3 is [`merge_aggregation`], which runs the pipeline. The coordinator passes
+//! For `FT.AGGREGATE` and `FT.HYBRID`, step 3 is [`merge_aggregation`]. The coordinator passes
 //! the [`Aggregation`] to [`Cursors::reply`], which writes the reply and keeps the rows of a cursor.
 //! [`Cursors::read`] and [`Cursors::delete`] execute `FT.CURSOR`. The node has one [`Cursors`], and
 //! calls [`Cursors::expire`] periodically.
@@ -64,6 +64,7 @@
 //! assert_eq!(out, b"*2\r\n:1\r\n$1\r\nk\r\n");
 //! # Ok::<(), quoris_search::Error>(())
 //! ```
+#![expect(clippy::similar_names, reason = "much of the code has both a `word` and its `work`")]
 
 mod aggregate;
 mod arguments;
@@ -80,13 +81,14 @@ mod request;
 mod search;
 mod segment;
 mod select;
+mod spelling;
 mod text;
 mod value;
 mod vector;
 mod work;
 
 pub use aggregate::{Aggregation, CursorAccess, Cursors, merge_aggregation};
-pub use definition::Definition;
+pub use definition::{Definition, Synonyms};
 pub use error::{Error, Interrupted, Result};
 pub use index::{
     Change, Changes, Index, KnownKey, Outcome, Task, TaskLimits, Update, UpdateError, UpdateLimits,

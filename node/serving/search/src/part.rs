@@ -9,6 +9,8 @@ use crate::error::{Error, Result};
 use crate::info::{Counters, Progress};
 use crate::request::{Operation, Request};
 use crate::search::{Rows, Search};
+use crate::select::Statistics;
+use crate::spelling::Spellcheck;
 
 /// The result of a request on one shard.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,6 +24,9 @@ pub(crate) enum Content {
     Counters(Counters),
     Aggregate(aggregate::Rows),
     Groups(aggregate::Groups),
+    /// The rows of the text query, and those of the vector query.
+    Hybrid([aggregate::Rows; 2]),
+    Statistics(Statistics),
 }
 
 impl Part {
@@ -33,7 +38,7 @@ impl Part {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Encoder::default();
+        let mut out = Encoder(Vec::with_capacity(4096));
         match &self.0 {
             Content::Rows(rows) => {
                 out.integer(1);
@@ -55,6 +60,14 @@ impl Part {
                 out.integer(5);
                 groups.encode(&mut out);
             }
+            Content::Hybrid(sides) => {
+                out.integer(6);
+                sides.iter().for_each(|rows| rows.encode(&mut out));
+            }
+            Content::Statistics(statistics) => {
+                out.integer(7);
+                out.bytes(&statistics.encode());
+            }
         }
         out.0
     }
@@ -68,6 +81,11 @@ impl Part {
             3 => Counters::decode(input).map(Content::Counters),
             4 => aggregate::Rows::decode(input).map(Content::Aggregate),
             5 => aggregate::Groups::decode(input).map(Content::Groups),
+            6 => Ok(Content::Hybrid([
+                aggregate::Rows::decode(input)?,
+                aggregate::Rows::decode(input)?,
+            ])),
+            7 => Statistics::decode(&input.bytes()?).map(Content::Statistics),
             _ => Err(Error::Malformed),
         });
         content.map(Part)
@@ -83,6 +101,7 @@ enum Merged<'a> {
     Rows(&'a Search, Rows),
     Names(Vec<Vec<u8>>),
     Info(&'a Definition, Counters),
+    Spelling(&'a Spellcheck, Statistics),
 }
 
 /// Combines the parts of all shards, in any order. Their slots must be disjoint.
@@ -99,13 +118,15 @@ pub fn merge<'a>(
         Operation::Search(search) => Merged::Rows(search, Rows::default()),
         Operation::TagValues { .. } | Operation::Keys => Merged::Names(Vec::new()),
         Operation::Info => Merged::Info(definition, Counters::default()),
-        Operation::Aggregate(_) => return Err(Error::Malformed),
+        Operation::Spellcheck(check) => Merged::Spelling(check, Statistics::default()),
+        Operation::Aggregate(_) | Operation::Hybrid(_) => return Err(Error::Malformed),
     };
     for part in parts {
         match (&mut merged, part.0) {
             (Merged::Rows(_, all), Content::Rows(rows)) => all.append(rows),
             (Merged::Names(all), Content::Names(names)) => all.extend(names),
             (Merged::Info(_, all), Content::Counters(counters)) => all.add(counters),
+            (Merged::Spelling(_, all), Content::Statistics(statistics)) => all.merge(statistics),
             _ => return Err(Error::Malformed),
         }
     }
@@ -115,7 +136,7 @@ pub fn merge<'a>(
             names.sort();
             names.dedup();
         }
-        Merged::Info(..) => {}
+        Merged::Info(..) | Merged::Spelling(..) => {}
     }
     Ok(Reply(merged))
 }
@@ -130,6 +151,7 @@ impl Reply<'_> {
                 names.iter().for_each(|name| out.bulk(name));
             }
             Merged::Info(definition, counters) => counters.write(definition, out),
+            Merged::Spelling(check, statistics) => check.write(statistics, out),
         }
     }
 

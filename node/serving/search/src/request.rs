@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quoris_resp::excerpt;
 use quoris_types::SlotSet;
 
-use crate::aggregate::Aggregate;
+use crate::aggregate::{Aggregate, Hybrid};
 use crate::arguments::Arguments;
 use crate::definition::{Definition, FieldKind};
 use crate::error::{Result, invalid};
@@ -15,6 +15,7 @@ use crate::part::{Content, Part};
 use crate::search::Search;
 use crate::segment::terms::{field_bytes, tag_of};
 use crate::select::{Selection, Statistics};
+use crate::spelling::Spellcheck;
 use crate::work::{Checkpoint, Work};
 
 /// The memory of a copy of an argument, without its bytes.
@@ -29,6 +30,10 @@ pub enum Kind {
     Search,
     /// `FT.AGGREGATE`, whose parts go to [`merge_aggregation`](crate::merge_aggregation).
     Aggregate,
+    /// `FT.HYBRID`, whose parts go there too.
+    Hybrid,
+    /// `FT.SPELLCHECK`
+    Spellcheck,
     /// `FT.TAGVALS`
     TagValues,
     /// `FT.INFO`
@@ -54,6 +59,8 @@ pub struct Request {
 pub(crate) enum Operation {
     Search(Box<Search>),
     Aggregate(Box<Aggregate>),
+    Hybrid(Box<Hybrid>),
+    Spellcheck(Box<Spellcheck>),
     TagValues { field: usize },
     Info,
     Keys,
@@ -101,6 +108,12 @@ impl Request {
             (Kind::Aggregate, [query, options @ ..]) => Operation::Aggregate(Box::new(
                 Aggregate::parse(definition, query, Arguments::new(options))?,
             )),
+            (Kind::Hybrid, all) => {
+                Operation::Hybrid(Box::new(Hybrid::parse(definition, Arguments::new(all))?))
+            }
+            (Kind::Spellcheck, [query, options @ ..]) => Operation::Spellcheck(Box::new(
+                Spellcheck::parse(definition, query, Arguments::new(options))?,
+            )),
             (Kind::TagValues, [name]) => {
                 let field = definition.field(name);
                 let field = field.ok_or_else(|| invalid!("No such field `{}`", excerpt(name)))?;
@@ -117,6 +130,8 @@ impl Request {
         let parsed_bytes = match &operation {
             Operation::Search(search) => search.memory_bytes(),
             Operation::Aggregate(aggregate) => aggregate.memory_bytes(),
+            Operation::Hybrid(hybrid) => hybrid.text.memory_bytes() + hybrid.vector.memory_bytes(),
+            Operation::Spellcheck(check) => check.selection.query.memory_bytes,
             _ => 0,
         };
         Ok(Request { operation, memory_bytes: argument_bytes + parsed_bytes })
@@ -131,8 +146,24 @@ impl Request {
         match &self.operation {
             Operation::Search(search) => Some(&search.selection),
             Operation::Aggregate(aggregate) => Some(&aggregate.selection),
+            Operation::Hybrid(hybrid) => Some(&hybrid.text.selection),
+            Operation::Spellcheck(check) => Some(&check.selection),
             _ => None,
         }
+    }
+
+    /// Shows the parsed queries, with one clause on each line.
+    pub fn explain(&self, definition: &Definition) -> String {
+        let vector = if let Operation::Hybrid(hybrid) = &self.operation {
+            Some(&hybrid.vector.selection)
+        } else {
+            None
+        };
+        self.selection()
+            .into_iter()
+            .chain(vector)
+            .map(|it| it.query.explain(definition, it.language))
+            .collect()
     }
 
     /// The request's `TIMEOUT`, if it has one. In Redis, 0 means no limit.
@@ -174,6 +205,12 @@ impl Index {
         Ok(Part(match &request.operation {
             Operation::Search(search) => Content::Rows(search.execute(self, execution)?),
             Operation::Aggregate(aggregate) => aggregate.execute(self, execution)?,
+            Operation::Hybrid(hybrid) => hybrid.execute(self, execution)?,
+            Operation::Spellcheck(check) => {
+                let statistics = check.selection.statistics(self, slots, &mut execution.work)?;
+                execution.work.hold(statistics.memory_bytes())?;
+                Content::Statistics(statistics)
+            }
             Operation::TagValues { field } => Content::Names(self.tag_values(*field, execution)?),
             Operation::Info => Content::Counters(Counters::of(self, slots, &mut execution.work)?),
             Operation::Keys => Content::Names(self.some_keys(execution)?),

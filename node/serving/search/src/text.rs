@@ -2,20 +2,22 @@
 //!
 //! A word is a run of letters, digits and underscores, or a run of symbols outside ASCII, such as
 //! emoji. Spaces and punctuation of any script separate words. A backslash makes the next character
-//! part of a word. Documents and queries share these rules through [`word_len`].
+//! part of a word. Documents and queries share these rules through [`word_len`]. Chinese, Japanese and
+//! Korean words are indexed in [`pieces`].
 //!
 //! Source: <https://redis.io/docs/latest/develop/ai/search-and-query/advanced-concepts/escaping/>.
 
 use std::borrow::Cow;
-use std::convert::Infallible;
+use std::ops::Range;
 
 use frostem::{Algorithm, Stemmer};
 use quoris_resp::excerpt;
 use quoris_types::version;
 use unicase::UniCase;
+use unicode_normalization::UnicodeNormalization as _;
 use unicode_properties::{GeneralCategory, GeneralCategoryGroup, UnicodeGeneralCategory as _};
 
-use crate::error::{Error, Result, invalid};
+use crate::error::{Result, invalid};
 
 /// In ascending order.
 pub(crate) const STOP_WORDS: &[&str] = &[
@@ -32,7 +34,7 @@ const SOFT_HYPHEN: char = '\u{ad}';
 
 /// The languages without a stemmer of their own, each with the one that it borrows.
 const OTHER_LANGUAGES: &[(&str, Option<Algorithm>)] =
-    &[("malay", Some(Algorithm::Indonesian)), ("tagalog", None)];
+    &[("malay", Some(Algorithm::Indonesian)), ("tagalog", None), ("chinese", None)];
 
 /// A position among the stemmers, followed by [`OTHER_LANGUAGES`]. It is valid only within a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,11 +48,8 @@ impl Language {
     pub fn parse(name: &[u8]) -> Result<Self> {
         let name = excerpt(name).to_ascii_lowercase();
         let count = Algorithm::all().len() + OTHER_LANGUAGES.len();
-        match (0..count as u8).map(Language).find(|language| language.name() == name) {
-            Some(language) => Ok(language),
-            None if name == "chinese" => Err(Error::unsupported("The language `chinese`")),
-            None => Err(invalid!("Invalid language")),
-        }
+        let language = (0..count as u8).map(Language).find(|language| language.name() == name);
+        language.ok_or_else(|| invalid!("Invalid language"))
     }
 
     fn name_and_stemmer(self) -> (&'static str, Option<Algorithm>) {
@@ -68,7 +67,7 @@ impl Language {
     /// The cluster version from which every node knows the language.
     pub fn min_version(self) -> u32 {
         let has_own_stemmer = usize::from(self.0) < Algorithm::all().len();
-        if has_own_stemmer { version::SEARCH } else { version::MALAY_AND_TAGALOG }
+        if has_own_stemmer { version::SEARCH } else { version::EXTENDED_SEARCH }
     }
 
     pub fn stem(self, word: &str) -> Cow<'_, str> {
@@ -203,40 +202,99 @@ pub(crate) fn fold_word(word: &[u8]) -> String {
     folded
 }
 
-/// Calls `visit` with each folded word of a text, which it gets in `buffer` and may change.
+/// Removes the accents and strokes of Latin, Greek and Cyrillic letters from a folded text. Returns
+/// `None` if it has none.
+pub(crate) fn without_accents(text: &str) -> Option<String> {
+    if text.is_ascii() {
+        return None;
+    }
+    let letters = text.nfd().filter(|character| !('\u{300}'..='\u{36f}').contains(character));
+    let mut plain = String::with_capacity(text.len());
+    for letter in letters.nfc() {
+        match letter {
+            'æ' => plain.push_str("ae"),
+            'œ' => plain.push_str("oe"),
+            'đ' => plain.push('d'),
+            'ħ' => plain.push('h'),
+            'ı' => plain.push('i'),
+            'ł' => plain.push('l'),
+            'ø' => plain.push('o'),
+            _ => plain.push(letter),
+        }
+    }
+    (plain != text).then_some(plain)
+}
+
+/// Whether a character is Han, kana or Hangul, in which spaces do not mark all ends of words.
+pub(crate) fn is_unspaced(character: char) -> bool {
+    matches!(
+        u32::from(character),
+        0x1100..=0x11ff | 0x3005..=0x3007 | 0x3041..=0x30ff | 0x3131..=0x318e | 0x31f0..=0x31ff
+            | 0x3400..=0x4dbf | 0x4e00..=0x9fff | 0xac00..=0xd7ff | 0xf900..=0xfaff
+            | 0xff66..=0xffdc | 0x2_0000..=0x3_ffff
+    )
+}
+
+/// Divides a word into what is indexed. Each [unspaced](is_unspaced) character starts a piece, which
+/// includes the next one if that is unspaced too. Any part of such a run is thus a phrase of pairs,
+/// or the start of a piece. The text between the runs is not divided.
+pub(crate) fn pieces(word: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let unspaced_len =
+        |at: usize| first_character(&word[at..]).filter(|it| is_unspaced(*it)).map(char::len_utf8);
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        let start = at;
+        if let Some(len) = unspaced_len(at) {
+            at += len;
+            return Some(start..at + unspaced_len(at).unwrap_or(0));
+        }
+        while at < word.len() && unspaced_len(at).is_none() {
+            at += character_len(&word[at..]);
+        }
+        (start < at).then_some(start..at)
+    })
+}
+
+/// Calls `visit` with each folded [piece](pieces) of the words of a text, and with its bytes there. It
+/// gets the piece in `buffer`, and may change it.
 #[inline]
 pub(crate) fn for_each_word<E>(
-    mut text: &[u8],
+    text: &[u8],
     buffer: &mut Vec<u8>,
-    mut visit: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
+    mut visit: impl FnMut(&mut Vec<u8>, Range<usize>) -> Result<(), E>,
 ) -> Result<(), E> {
     let is_letter = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
     let is_separator = |byte: &u8| byte.is_ascii() && *byte != b'\\' && !is_letter(byte);
-    while let Some(start) = text.iter().position(|byte| !is_separator(byte)) {
-        text = &text[start..];
-        buffer.clear();
-        let mut len = text.iter().take_while(|byte| is_letter(byte)).count();
+    let mut at = 0;
+    while let Some(skipped) = text[at..].iter().position(|byte| !is_separator(byte)) {
+        at += skipped;
+        let rest = &text[at..];
+        let mut len = rest.iter().take_while(|byte| is_letter(byte)).count();
         // Most words are ASCII, and need neither decoding nor an allocation.
-        if text.get(len).is_none_or(is_separator) {
-            buffer.extend(text[..len].iter().map(u8::to_ascii_lowercase));
+        if rest.get(len).is_none_or(is_separator) {
+            buffer.clear();
+            buffer.extend(rest[..len].iter().map(u8::to_ascii_lowercase));
+            visit(buffer, at..at + len)?;
         } else {
-            len = word_len(text);
-            buffer.extend_from_slice(fold_word(&unescape(&text[..len])).as_bytes());
+            len = word_len(rest);
+            for Range { start, end } in pieces(&rest[..len]) {
+                *buffer = fold_word(&unescape(&rest[start..end])).into_bytes();
+                if !buffer.is_empty() {
+                    visit(buffer, at + start..at + end)?;
+                }
+            }
         }
-        text = &text[len.max(character_len(text))..];
-        if !buffer.is_empty() {
-            visit(buffer)?;
-        }
+        at += len.max(character_len(rest));
     }
     Ok(())
 }
 
-/// Returns the folded words of a text.
-pub(crate) fn words(text: &[u8]) -> Vec<String> {
-    let mut words = Vec::new();
-    let Ok(()) = for_each_word::<Infallible>(text, &mut Vec::new(), |word| {
-        words.push(String::from_utf8(word.clone()).expect("a folded word is UTF-8"));
-        Ok(())
-    });
-    words
+/// Iterates over the folded words of a text, which are not divided into pieces.
+pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = String> {
+    let next = move || {
+        let len = word_len(text);
+        let word = text.split_off(..len.max(character_len(text)))?;
+        Some(fold_word(&unescape(&word[..len])))
+    };
+    std::iter::from_fn(next).filter(|word| !word.is_empty())
 }

@@ -1,6 +1,7 @@
 //! The definitions of the search indexes. Nodes validate them; the topology only orders
 //! their changes.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use crate::text::ByteString;
 
 /// The limit on the number of indexes.
 pub(crate) const INDEXES_MAX: usize = 10_000;
-/// The limit on the total size of their names, aliases and arguments.
+/// The limit on the total size of their names, aliases, arguments and synonyms.
 pub(crate) const INDEXES_BYTES_MAX: usize = 4 << 20;
 /// The number of changes whose IDs are kept.
 const RECENT_CHANGES_MAX: usize = 256;
@@ -36,7 +37,14 @@ pub struct IndexRecord {
     /// The arguments of `FT.CREATE` that follow the name.
     pub arguments: Vec<ByteString>,
     pub aliases: Vec<ByteString>,
+    /// None is ever removed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub synonyms: BTreeSet<Synonym>,
 }
+
+/// A word, and the name of a group that has it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Synonym(pub ByteString, pub ByteString);
 
 /// An atomic change of some indexes. It is rejected unless it is based on the current version, so a
 /// delayed duplicate has no effect.
@@ -57,6 +65,11 @@ impl IndexRecord {
         (self.db, &self.name.0)
     }
 
+    /// Differs between any two records that give a query different meanings.
+    pub fn revision(&self) -> u64 {
+        self.id.wrapping_add(self.synonyms.len() as u64)
+    }
+
     pub fn has_alias(&self, alias: &[u8]) -> bool {
         self.aliases.iter().any(|it| it.0 == alias)
     }
@@ -64,7 +77,8 @@ impl IndexRecord {
     /// The size of its strings, and of their delimiters in the encoded topology.
     pub fn bytes(&self) -> usize {
         let strings = self.arguments.iter().chain(&self.aliases).chain([&self.name]);
-        strings.map(|it| it.0.len() + 3).sum()
+        let synonyms = self.synonyms.iter().flat_map(|Synonym(word, group)| [word, group]);
+        strings.chain(synonyms).map(|it| it.0.len() + 3).sum()
     }
 }
 
@@ -150,7 +164,14 @@ mod tests {
     fn record(id: u64, db: u16, name: &str, aliases: &[&str]) -> IndexRecord {
         let text = |text: &&str| ByteString(text.as_bytes().to_vec());
         let aliases = aliases.iter().map(text).collect();
-        IndexRecord { id, db, name: text(&name), arguments: Vec::new(), aliases }
+        IndexRecord {
+            id,
+            db,
+            name: text(&name),
+            arguments: Vec::new(),
+            aliases,
+            synonyms: BTreeSet::new(),
+        }
     }
 
     #[test]

@@ -95,7 +95,7 @@ pub use departure::{DEPARTURES_MAX, Departure};
 pub use format::View;
 pub use functions::Functions;
 pub use id::{ClusterId, JobId, NodeId, ParseIdError, ShardId};
-pub use indexes::{IndexChange, IndexRecord, Indexes};
+pub use indexes::{IndexChange, IndexRecord, Indexes, Synonym};
 pub use leader_balance::next_leader_transfer;
 pub use leaders::LeaderHints;
 pub use migration::Migration;

@@ -13,10 +13,10 @@ pub(super) const GROUP: Group = Group {
 // Reasons for ignoring a directive.
 const EXPANSIONS: &str = "a prefix of any length matches all of its words, or the query fails";
 const MEMORY: &str = "a search or a build fails if it does not fit into memory";
-const THREADS: &str = "each node is single-threaded, add shards to use more cores";
+const THREADS: &str = "the number of search workers follows that of the cores";
 const BUS: &str = "searches use the cluster bus, see standalone-timeout";
-const BUILDS: &str = "indexes are built in short steps";
-const GARBAGE: &str = "indexes need no garbage collection";
+const BUILDS: &str = "indexes are built on other threads";
+const GARBAGE: &str = "merges reclaim the memory of deleted documents";
 const LAYOUT: &str = "indexes have a different layout";
 const SERIES: &str = "time series are not supported";
 const CUCKOO: &str = "cuckoo filters are not supported";

@@ -46,9 +46,12 @@ impl Groups {
         let mut positions = Vec::new();
         self.locate(grouping, row, origin, &mut positions, work)?;
         work.release(size_of_val(&*positions));
-        positions
-            .into_iter()
-            .try_for_each(|position| self.add_to(position, grouping, row, origin, work))
+        for position in positions {
+            work.spend(8 + 2 * grouping.reducers.len())?;
+            let mut states = grouping.reducers.iter().zip(&mut self.groups[position].states);
+            states.try_for_each(|(reducer, state)| reducer.add(state, row, origin, work))?;
+        }
+        Ok(())
     }
 
     /// Appends the positions of a row's groups, and reserves their memory. A row with a list belongs
@@ -114,19 +117,10 @@ impl Groups {
         Ok(position)
     }
 
-    /// Adds a row to a group that [`Groups::locate`] has found. Only the columns of the reducers are read.
+    /// The state of a reducer in a group that [`Groups::locate`] has found.
     #[inline]
-    pub(super) fn add_to(
-        &mut self,
-        position: usize,
-        grouping: &Grouping,
-        row: &[Value],
-        origin: &[u8],
-        work: &mut Work<'_>,
-    ) -> Result {
-        work.spend(8 + 2 * grouping.reducers.len())?;
-        let mut states = grouping.reducers.iter().zip(&mut self.groups[position].states);
-        states.try_for_each(|(reducer, state)| reducer.add(state, row, origin, work))
+    pub(super) fn state(&mut self, position: usize, reducer: usize) -> &mut State {
+        &mut self.groups[position].states[reducer]
     }
 
     pub(super) fn merge(

@@ -15,6 +15,7 @@ mod expression;
 mod filter;
 mod functions;
 mod group;
+mod hybrid;
 mod input;
 mod output;
 mod pipeline;
@@ -26,16 +27,20 @@ mod sum;
 mod tests;
 mod value;
 
+use std::collections::BTreeSet;
+
 use self::clauses::Clauses;
 pub use self::cursors::{CursorAccess, Cursors};
 pub(crate) use self::filter::IndexFilter;
 use self::group::Grouping;
 pub(crate) use self::group::Groups;
+pub(crate) use self::hybrid::Hybrid;
 pub use self::output::Aggregation;
 pub(crate) use self::pipeline::Rows;
-use self::pipeline::row_bytes;
+use self::pipeline::{Row, row_bytes};
 use self::plan::Plan;
-use self::reader::RowReader;
+use self::reader::{Document, RowReader};
+use self::reducers::Reducer;
 use self::value::Value;
 use crate::arguments::Arguments;
 use crate::codec::{Decoder, Encoder};
@@ -46,6 +51,8 @@ use crate::part::{Content, Part};
 use crate::request::{Execution, Operation, PARSED_BYTES_PER_BYTE, Request};
 use crate::select::{Options, Selection};
 use crate::work::{Checkpoint, Work};
+
+const BATCH_LEN: usize = 512;
 
 #[derive(Debug)]
 pub(crate) struct Aggregate {
@@ -87,12 +94,12 @@ impl Aggregate {
         let all = self.selection.run(index, execution)?;
         let (plan, work) = (&self.plan, &mut execution.work);
         let grouping = plan.shard_grouping().filter(|_| execution.may_group);
-        let (mut rows, mut groups) = (Rows::default(), Groups::default());
+        let (mut rows, mut last, mut groups) = (Rows::default(), None, Groups::default());
         for matches in &all.segments {
             let mut reader = RowReader::new(index, plan, &all, matches, work)?;
             match grouping {
                 Some(grouping) => self.add_groups(&mut reader, grouping, &mut groups, work)?,
-                None => self.add_rows(&mut reader, &mut rows, work)?,
+                None => self.add_rows(&mut reader, &mut rows, &mut last, work)?,
             }
         }
         if rows.rows.len() > plan.keep {
@@ -101,7 +108,14 @@ impl Aggregate {
         Ok(if grouping.is_some() { Content::Groups(groups) } else { Content::Aggregate(rows) })
     }
 
-    fn add_rows(&self, reader: &mut RowReader<'_>, rows: &mut Rows, work: &mut Work<'_>) -> Result {
+    /// `last` is the last of the rows that were kept when there were too many.
+    fn add_rows(
+        &self,
+        reader: &mut RowReader<'_>,
+        rows: &mut Rows,
+        last: &mut Option<Row>,
+        work: &mut Work<'_>,
+    ) -> Result {
         let Plan { keep, order, .. } = &self.plan;
         // Without `SORTBY`, the later documents of a segment only count.
         let needed =
@@ -109,9 +123,16 @@ impl Aggregate {
         work.expect(300 * reader.len().min(needed))?;
         rows.total += reader.len().saturating_sub(needed);
         for document in reader.documents().take(needed) {
+            if let Some(last) = last
+                && reader.follows(document, last, work)?
+            {
+                rows.total += 1;
+                continue;
+            }
             rows.rows.extend(reader.computed_row(document, work)?.inspect(|_| rows.total += 1));
             if rows.rows.len() / 2 > *keep {
                 rows.sort(order, *keep, work)?;
+                *last = rows.rows.last().filter(|_| self.plan.computations.is_empty()).cloned();
             }
         }
         Ok(())
@@ -135,12 +156,11 @@ impl Aggregate {
             }
             return Ok(());
         };
-        let reduced: Vec<_> =
-            grouping.reducers.iter().flat_map(|reducer| reducer.columns()).collect();
         let mut row = vec![Value::Missing; self.plan.inputs.len()];
         // The groups of each class of documents, as a range of `positions`. Only the first document of
         // a class has to be read and looked up. It also has the least key.
         let (mut known, mut positions) = (vec![0..0; class_count], Vec::new());
+        let mut batch = Vec::with_capacity(BATCH_LEN);
         for document in reader.documents() {
             let range = &mut known[reader.class(&grouping.keys, document)];
             if range.start == range.end {
@@ -149,17 +169,63 @@ impl Aggregate {
                 groups.locate(grouping, &row, reader.key(document), &mut positions, work)?;
                 range.end = positions.len();
             }
-            reader.read(&reduced, document, &mut row, work)?;
             for position in &positions[range.clone()] {
-                groups.add_to(*position, grouping, &row, reader.key(document), work)?;
+                batch.push((document, *position));
+                if batch.len() == BATCH_LEN {
+                    reduce(reader, grouping, (&batch, &mut row), groups, work)?;
+                    batch.clear();
+                }
             }
         }
-        Ok(())
+        reduce(reader, grouping, (&batch, &mut row), groups, work)
     }
 }
 
-/// Combines the parts of all shards for `FT.AGGREGATE`, in any order, and runs the remaining steps.
-/// `max_bytes` is the approximate limit on the memory of the rows, including those of the parts.
+/// Adds each document of a batch to the group at the position beside it. `row` is a buffer.
+///
+/// Numbers are read for the whole batch at once, so that their loads from memory overlap.
+fn reduce(
+    reader: &mut RowReader<'_>,
+    grouping: &Grouping,
+    (batch, row): (&[(Document, usize)], &mut [Value]),
+    groups: &mut Groups,
+    work: &mut Work<'_>,
+) -> Result {
+    let (mut numbers, mut others) = (Vec::with_capacity(batch.len()), Vec::new());
+    for (at, reducer) in grouping.reducers.iter().enumerate() {
+        work.spend(10 * batch.len())?;
+        numbers.clear();
+        if let Reducer::Count = reducer {
+            numbers.resize(batch.len(), Some(1.0));
+        } else if let Some(number_of) = reducer.numeric_input().and_then(|it| reader.numbers(it)) {
+            numbers.extend(batch.iter().map(|(document, _)| number_of(*document)));
+        } else {
+            others.push((at, reducer));
+        }
+        for ((_, position), number) in batch.iter().zip(&numbers) {
+            if let Some(number) = number {
+                reducer.add_number(groups.state(*position, at), *number, work)?;
+            }
+        }
+    }
+    let columns: BTreeSet<_> = others.iter().flat_map(|(_, reducer)| reducer.columns()).collect();
+    let columns = Vec::from_iter(columns);
+    for pairs in batch.chunk_by(|left, right| left.0 == right.0).take_while(|_| !others.is_empty())
+    {
+        let document = pairs[0].0;
+        reader.read(&columns, document, row, work)?;
+        for (_, position) in pairs {
+            for (at, reducer) in &others {
+                reducer.add(groups.state(*position, *at), row, reader.key(document), work)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Combines the parts of all shards for `FT.AGGREGATE` or `FT.HYBRID`, in any order, and runs the
+/// remaining steps. `max_bytes` is the approximate limit on the memory of the rows, including those of
+/// the parts.
 ///
 /// # Errors
 /// Fails if the checkpoint or an expression does, if the rows exceed `max_bytes`, or with
@@ -170,25 +236,19 @@ pub fn merge_aggregation(
     checkpoint: Checkpoint<'_>,
     max_bytes: usize,
 ) -> Result<Aggregation> {
-    let Operation::Aggregate(aggregate) = &request.operation else { return Err(Error::Malformed) };
-    let (plan, work) = (&aggregate.plan, &mut Work::new(checkpoint, max_bytes));
+    let work = &mut Work::new(checkpoint, max_bytes);
+    let plan = match &request.operation {
+        Operation::Aggregate(aggregate) => &aggregate.plan,
+        Operation::Hybrid(hybrid) => return hybrid.merge(parts, work),
+        _ => return Err(Error::Malformed),
+    };
     if let Some(grouping) = plan.shard_grouping() {
         let mut rows = work.temporarily(|work| merge_groups(plan, grouping, parts, work))?;
         rows.reserve(work)?;
         plan.steps[1..].iter().try_for_each(|step| rows.run(step, work))?;
         return Aggregation::new(plan, rows, work);
     }
-    let mut rows = Rows::default();
-    for part in parts {
-        let part = rows_of(plan, part.0)?;
-        part.reserve(work)?;
-        rows.total = rows.total.saturating_add(part.total);
-        rows.rows.extend(part.rows);
-        if rows.rows.len() / 2 >= plan.keep {
-            rows.sort(&plan.order, plan.keep, work)?;
-        }
-    }
-    rows.sort(&plan.order, plan.keep, work)?;
+    let mut rows = merge_rows(plan, parts.into_iter().map(|part| part.0), work)?;
     if plan.is_nearest {
         rows.total = rows.rows.len();
     }
@@ -203,6 +263,26 @@ pub fn merge_aggregation(
     }
     plan.steps.iter().try_for_each(|step| rows.run(step, work))?;
     Aggregation::new(plan, rows, work)
+}
+
+/// Returns the first rows of all shards.
+fn merge_rows(
+    plan: &Plan,
+    parts: impl IntoIterator<Item = Content>,
+    work: &mut Work<'_>,
+) -> Result<Rows> {
+    let mut rows = Rows::default();
+    for part in parts {
+        let part = rows_of(plan, part)?;
+        part.reserve(work)?;
+        rows.total = rows.total.saturating_add(part.total);
+        rows.rows.extend(part.rows);
+        if rows.rows.len() / 2 >= plan.keep {
+            rows.sort(&plan.order, plan.keep, work)?;
+        }
+    }
+    rows.sort(&plan.order, plan.keep, work)?;
+    Ok(rows)
 }
 
 fn rows_of(plan: &Plan, content: Content) -> Result<Rows> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quoris_resp::Writer;
 
@@ -21,6 +22,9 @@ pub struct Aggregation {
     total: usize,
     bytes: usize,
     pub(super) cursor: Option<CursorOptions>,
+    is_fused: bool,
+    /// The time that the reply to `FT.HYBRID` reports.
+    pub elapsed: Duration,
 }
 
 impl Aggregation {
@@ -45,7 +49,14 @@ impl Aggregation {
             bytes += row_bytes(&row);
             rows.push_back(row);
         }
-        Ok(Self { rows, total: input.total, bytes, cursor: plan.cursor })
+        Ok(Self {
+            rows,
+            total: input.total,
+            bytes,
+            cursor: plan.cursor,
+            is_fused: plan.is_fused,
+            elapsed: Duration::ZERO,
+        })
     }
 
     /// Estimates the memory of the rows, which exceeds the length of their replies.
@@ -53,13 +64,30 @@ impl Aggregation {
         self.bytes
     }
 
-    /// Writes the whole reply to `FT.AGGREGATE`, unless it has `WITHCURSOR`.
+    /// Writes the whole reply to `FT.AGGREGATE` or `FT.HYBRID`, unless it has `WITHCURSOR`.
     pub fn write_unless_cursor(mut self, out: &mut Writer<'_>) -> Option<Self> {
         if self.cursor.is_some() {
             return Some(self);
         }
-        self.write(usize::MAX, out);
+        if self.is_fused {
+            self.write_fused(out)
+        } else {
+            self.write(usize::MAX, out)
+        }
         None
+    }
+
+    fn write_fused(&self, out: &mut Writer<'_>) {
+        out.map(4);
+        out.simple("total_results");
+        out.count(self.total);
+        out.simple("results");
+        out.array(self.rows.len());
+        self.rows.iter().for_each(|row| write_row(row, out));
+        out.simple("warnings");
+        out.array(0);
+        out.simple("execution_time");
+        out.double(self.elapsed.as_secs_f64() * 1000.0);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -89,8 +117,7 @@ impl Aggregation {
                 out.map(2);
                 out.simple("extra_attributes");
             }
-            out.map(row.len() / 2);
-            row.iter().for_each(|value| write_value(value, out));
+            write_row(&row, out);
             if out.is_resp3() {
                 out.simple("values");
                 out.array(0);
@@ -101,6 +128,11 @@ impl Aggregation {
             out.array(0);
         }
     }
+}
+
+fn write_row(row: &[Value], out: &mut Writer<'_>) {
+    out.map(row.len() / 2);
+    row.iter().for_each(|value| write_value(value, out));
 }
 
 fn write_value(value: &Value, out: &mut Writer<'_>) {

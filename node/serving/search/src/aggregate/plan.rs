@@ -8,6 +8,7 @@ use super::clauses::{Clause, Clauses, Load, Reduce, without_at};
 use super::cursors::CursorOptions;
 use super::expression::{Expression, Scope};
 use super::group::Grouping;
+use super::hybrid::{FUSED_SCORE, SIMILARITY, TEXT_SCORE};
 use super::input::{Conversion, Extent, Input};
 use super::pipeline::{Computation, Step};
 use super::reducers::Reducer;
@@ -15,11 +16,12 @@ use super::value::{SortKey, Value};
 use crate::arguments::Arguments;
 use crate::definition::{Definition, Flag, KeyType};
 use crate::error::{Result, invalid};
-use crate::query::Query;
+use crate::query::{Query, Syntax};
 use crate::select::{Scorer, Selection};
 
 /// The rows that `SORTBY` keeps without `MAX` and without a later `LIMIT`.
 const DEFAULT_SORTED_ROWS: usize = 10;
+const SCORE: &[u8] = b"__score";
 const INPUTS_MAX: usize = 4096;
 const SAMPLE_SIZE_MAX: usize = 1000;
 
@@ -37,6 +39,8 @@ pub(super) struct Plan {
     pub(super) order: Vec<SortKey>,
     /// Whether the rows beyond `keep` are not matches, and so are not counted.
     pub(super) is_nearest: bool,
+    /// Whether the reply is that of `FT.HYBRID`.
+    pub(super) is_fused: bool,
     /// The column of the scores, if the coordinator must divide them by the greatest.
     pub(super) normalized: Option<usize>,
     /// The steps that the coordinator runs.
@@ -55,19 +59,7 @@ impl Plan {
         selection: &Selection,
         parameters: &BTreeMap<&[u8], &[u8]>,
     ) -> Result<Self> {
-        let mut planner = Planner {
-            definition,
-            dialect: selection.dialect,
-            parameters,
-            used_parameters: BTreeMap::new(),
-            loads_all: clauses.loads_all,
-            inputs: Vec::new(),
-            group_width: None,
-            columns: BTreeMap::new(),
-            output: Vec::new(),
-            steps: Vec::new(),
-        };
-        planner.input(Input::Key, true);
+        let mut planner = Planner::new(clauses, definition, selection.dialect, parameters);
         let Query { vectors, nearest, .. } = &selection.query;
         let nearest = nearest.map(|it| (planner.input(Input::Distance(it.vector), true), it.count));
         for (position, clause) in vectors.iter().enumerate() {
@@ -75,14 +67,57 @@ impl Plan {
                 planner.declare(name, Input::Distance(position));
             }
         }
-        let score = clauses.adds_scores.then(|| planner.declare(b"__score", Input::Score));
+        let score = clauses.adds_scores.then(|| planner.declare(SCORE, Input::Score));
         let normalized = score.filter(|_| selection.scorer == Scorer::Bm25Normalized);
-        clauses.loads.iter().try_for_each(|load| planner.load(load))?;
-        for (position, clause) in clauses.steps.iter().enumerate() {
-            let step = planner.step(clause, &clauses.steps[position + 1..])?;
-            planner.steps.push(step);
-        }
+        planner.add(clauses)?;
         Ok(planner.finish(nearest, normalized, clauses.cursor))
+    }
+
+    /// Returns the plans of the text query and of the vector query of [`Hybrid`](super::Hybrid), which
+    /// keep `counts` rows. `names` are those of the columns of the scores.
+    pub fn for_fusion(
+        clauses: &Clauses<'_>,
+        definition: &Definition,
+        syntax: &Syntax<'_>,
+        names: [Option<&[u8]>; 3],
+        counts: [usize; 2],
+    ) -> Result<(Self, Self)> {
+        let mut planner = Planner::new(clauses, definition, syntax.dialect, &syntax.parameters);
+        let columns = [
+            planner.input(Input::Score, true),
+            planner.input(Input::Distance(0), true),
+            planner.computed_column(),
+        ];
+        debug_assert_eq!(columns, [TEXT_SCORE, SIMILARITY, FUSED_SCORE]);
+        if clauses.loads.is_empty() {
+            planner.name(b"__key", 0);
+            planner.name(names[2].unwrap_or(SCORE), FUSED_SCORE);
+        }
+        let named: Vec<_> = names
+            .into_iter()
+            .zip(columns)
+            .filter_map(|(name, column)| Some((name?, column)))
+            .collect();
+        for (name, column) in &named {
+            if planner.columns.get(*name).is_some_and(|other| other != column) {
+                return Err(invalid!("Property `{}` specified more than once", excerpt(name)));
+            }
+            planner.name(name, *column);
+        }
+        for Load { identifier, name } in &clauses.loads {
+            let mut scores = named.iter().chain(&[(SCORE, FUSED_SCORE)]);
+            if let Some((_, column)) = scores.find(|it| it.0 == *identifier) {
+                planner.name(name, *column);
+            }
+        }
+        planner.columns.entry(SCORE.to_vec()).or_insert(FUSED_SCORE);
+        planner.add(clauses)?;
+        let mut vector = planner.finish(Some((SIMILARITY, counts[1])), None, None);
+        vector.is_fused = true;
+        let order = vec![SortKey { column: TEXT_SCORE, descending: true }, BY_KEY];
+        let mut text = Plan { order, keep: counts[0], ..vector.clone() };
+        (text.inputs[SIMILARITY], vector.inputs[TEXT_SCORE]) = (None, None);
+        Ok((text, vector))
     }
 
     /// The first of the coordinator's steps, if it is a `GROUPBY` that the shards can begin.
@@ -122,7 +157,36 @@ struct Planner<'a> {
     steps: Vec<Step>,
 }
 
-impl Planner<'_> {
+impl<'a> Planner<'a> {
+    fn new(
+        clauses: &Clauses<'_>,
+        definition: &'a Definition,
+        dialect: u8,
+        parameters: &'a BTreeMap<&'a [u8], &'a [u8]>,
+    ) -> Self {
+        Planner {
+            definition,
+            dialect,
+            parameters,
+            used_parameters: BTreeMap::new(),
+            loads_all: clauses.loads_all,
+            inputs: vec![(Some(Input::Key), true)],
+            group_width: None,
+            columns: BTreeMap::new(),
+            output: Vec::new(),
+            steps: Vec::new(),
+        }
+    }
+
+    fn add(&mut self, clauses: &Clauses<'_>) -> Result {
+        clauses.loads.iter().try_for_each(|load| self.load(load))?;
+        for (position, clause) in clauses.steps.iter().enumerate() {
+            let step = self.step(clause, &clauses.steps[position + 1..])?;
+            self.steps.push(step);
+        }
+        Ok(())
+    }
+
     fn input(&mut self, input: Input, is_used: bool) -> usize {
         self.inputs.push((Some(input), is_used));
         self.inputs.len() - 1
@@ -135,10 +199,10 @@ impl Planner<'_> {
 
     /// Adds a property to the reply, or replaces the one with this name.
     fn name(&mut self, name: &[u8], column: usize) -> usize {
-        if self.columns.insert(name.to_vec(), column).is_none() {
-            self.output.push((name.to_vec(), column));
-        } else if let Some(shown) = self.output.iter_mut().find(|shown| shown.0 == name) {
-            shown.1 = column;
+        let is_known = self.columns.insert(name.to_vec(), column).is_some();
+        match is_known.then(|| self.output.iter_mut().find(|shown| shown.0 == name)).flatten() {
+            Some(shown) => shown.1 = column,
+            None => self.output.push((name.to_vec(), column)),
         }
         column
     }
@@ -366,6 +430,7 @@ impl Planner<'_> {
             order,
             normalized,
             is_nearest: nearest.is_some(),
+            is_fused: false,
             steps: steps.collect(),
             output: self.output,
             all_fields,

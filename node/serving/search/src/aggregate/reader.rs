@@ -18,7 +18,7 @@ use crate::work::Work;
 const KEPT_BYTES_MAX: usize = 256;
 
 /// A match, and the number of matches before it.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Document {
     id: DocumentId,
     rank: usize,
@@ -27,6 +27,7 @@ pub(super) struct Document {
 /// Where the values of an input come from.
 enum Origin<'a> {
     Unused,
+    Score,
     Numbers {
         column: &'a Column<u64>,
         /// The documents that must be read anyway.
@@ -56,7 +57,7 @@ impl<'a> Origin<'a> {
     fn of(input: &Input, definition: &Definition, columns: &'a [Columns], matches: usize) -> Self {
         let (Input::Attribute(source, conversion) | Input::Values(source, conversion)) = input
         else {
-            return Origin::Direct;
+            return if matches!(input, Input::Score) { Origin::Score } else { Origin::Direct };
         };
         let fields = definition.fields.iter().zip(columns);
         let mut fields = fields.filter(|(field, _)| field.source.identifier == source.identifier);
@@ -98,7 +99,7 @@ impl<'a> RowReader<'a> {
         let origin = |input| Origin::of(input, definition, &matches.segment.tables.columns, len);
         let words = plan
             .needs_terms()
-            .then(|| work.temporarily(|work| all.matched_words(matches, &matches.documents, work)));
+            .then(|| work.temporarily(|work| all.matched_terms(matches, &matches.documents, work)));
         Ok(RowReader {
             index,
             plan,
@@ -153,6 +154,14 @@ impl<'a> RowReader<'a> {
         })
     }
 
+    /// Returns a function for the number of a document in a column, if no document has to be read.
+    pub fn numbers(&self, column: usize) -> Option<impl Fn(Document) -> Option<f64> + use<'a>> {
+        let Origin::Numbers { column, exceptions: None } = self.origins[column] else {
+            return None;
+        };
+        Some(move |document: Document| column.of(document.id).next().map(from_ordered))
+    }
+
     /// Reads some columns into a row, without reserving their memory.
     #[inline]
     pub fn read(
@@ -166,6 +175,25 @@ impl<'a> RowReader<'a> {
             row[column] = self.value(column, document, work)?;
         }
         Ok(())
+    }
+
+    /// Whether a document comes after a row in the order of the plan, which must not be computed.
+    #[inline]
+    pub fn follows(
+        &mut self,
+        document: Document,
+        row: &[Value],
+        work: &mut Work<'_>,
+    ) -> Result<bool> {
+        for key in &self.plan.order {
+            work.spend(10)?;
+            let order =
+                key.compare_values(&self.value(key.column, document, work)?, &row[key.column]);
+            if order.is_ne() {
+                return Ok(order.is_gt());
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the row after the leading steps of the plan, unless they drop it. It has its
@@ -191,6 +219,7 @@ impl<'a> RowReader<'a> {
         let id = document.id;
         match &self.origins[column] {
             Origin::Unused => Ok(Value::Missing),
+            Origin::Score => Ok(Value::Number(self.scores.get(document.rank))),
             Origin::Numbers { column, exceptions }
                 if exceptions.is_none_or(|it| it.ordinals(id).next().is_none()) =>
             {
@@ -223,7 +252,6 @@ impl<'a> RowReader<'a> {
                 value
             }
             (Input::Key, _) => Value::text(segment.key(id)),
-            (Input::Score, _) => Value::Number(self.scores.get(rank)),
             (Input::Distance(vector), _) => {
                 self.matches.distance(*vector, id).map_or(Value::Missing, Value::Number)
             }

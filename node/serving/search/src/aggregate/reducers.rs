@@ -15,7 +15,7 @@ use crate::codec::{Decoder, Encoder};
 use crate::error::{Error, Result};
 use crate::work::Work;
 
-/// What a tree takes for a value, beyond the value.
+/// The overhead of a tree for each value.
 const TREE_ENTRY_BYTES: usize = 2 * size_of::<Value>();
 
 /// Computes one property of a group. The first field of a variant is the column that it reads.
@@ -144,19 +144,33 @@ impl Reducer {
                     work.release(TREE_ENTRY_BYTES + dropped.memory_bytes());
                 }
             }
-            (_, state) => match (value.to_number(), state) {
-                (None, _) => {}
-                (Some(number), State::Sum(sum)) => sum.add(number),
-                (Some(number), State::Extreme(least)) if matches!(self, Self::Min(_)) => {
-                    *least = least.min(number)
-                }
-                (Some(number), State::Extreme(greatest)) => *greatest = greatest.max(number),
-                (Some(number), State::Numbers(numbers)) => {
-                    work.hold(2 * size_of::<f64>())?;
-                    numbers.push(number);
-                }
-                _ => unreachable!("a state belongs to its reducer"),
-            },
+            (_, state) => {
+                value.to_number().map_or(Ok(()), |it| self.add_number(state, it, work))?
+            }
+        }
+        Ok(())
+    }
+
+    /// The column of its values, if it reads them only as numbers.
+    pub fn numeric_input(self) -> Option<usize> {
+        self.input().filter(|_| {
+            matches!(self.start(), State::Sum(_) | State::Extreme(_) | State::Numbers(_))
+        })
+    }
+
+    /// It must have a [numeric input](Self::numeric_input), or be `COUNT`.
+    #[inline]
+    pub fn add_number(self, state: &mut State, number: f64, work: &mut Work<'_>) -> Result {
+        match state {
+            State::Count(count) => *count += 1,
+            State::Sum(sum) => sum.add(number),
+            State::Extreme(least) if matches!(self, Self::Min(_)) => *least = least.min(number),
+            State::Extreme(greatest) => *greatest = greatest.max(number),
+            State::Numbers(numbers) => {
+                work.hold(2 * size_of::<f64>())?;
+                numbers.push(number);
+            }
+            _ => unreachable!("a state belongs to its reducer"),
         }
         Ok(())
     }
@@ -172,9 +186,8 @@ impl Reducer {
         let descending =
             matches!(self, Self::FirstValue(_, Some(SortKey { descending: true, .. })));
         let precedes = |first: &First| {
-            let [ours, theirs] = [order, &first.order].map(std::slice::from_ref);
             SortKey { column: 0, descending }
-                .compare(ours, theirs)
+                .compare_values(order, &first.order)
                 .then_with(|| origin.cmp(&first.origin))
                 .is_lt()
         };

@@ -166,7 +166,11 @@ pub(super) struct SortKey {
 impl SortKey {
     /// Rows without the property come last in both directions.
     pub(super) fn compare(self, a: &[Value], b: &[Value]) -> Ordering {
-        let (a, b) = (&a[self.column], &b[self.column]);
+        self.compare_values(&a[self.column], &b[self.column])
+    }
+
+    #[inline]
+    pub(super) fn compare_values(self, a: &Value, b: &Value) -> Ordering {
         if self.descending && a.exists() && b.exists() { b.cmp(a) } else { a.cmp(b) }
     }
 }

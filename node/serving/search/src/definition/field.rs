@@ -18,7 +18,7 @@ pub(crate) struct Field {
     pub name: Vec<u8>,
     pub kind: FieldKind,
     /// One bit for each [`Flag`].
-    flags: u8,
+    flags: u16,
 }
 
 #[derive(Clone, Debug)]
@@ -38,6 +38,8 @@ pub(crate) enum Flag {
     /// Sorting respects case despite [`Flag::Sortable`].
     Unnormalized,
     NoStem,
+    /// Not in Redis.
+    IgnoreAccents,
     NoIndex,
     /// Has no effect.
     WithSuffixTrie,
@@ -51,6 +53,7 @@ const FLAGS: &[(&str, Flag, &[&str])] = &[
     ("SORTABLE", Flag::Sortable, &["TEXT", "TAG", "NUMERIC", "GEO"]),
     ("UNF", Flag::Unnormalized, &["TEXT", "TAG", "NUMERIC", "GEO"]),
     ("NOSTEM", Flag::NoStem, &["TEXT"]),
+    ("IGNOREACCENTS", Flag::IgnoreAccents, &["TEXT"]),
     ("NOINDEX", Flag::NoIndex, &["TEXT", "TAG", "NUMERIC", "GEO"]),
     ("WITHSUFFIXTRIE", Flag::WithSuffixTrie, &["TEXT", "TAG"]),
     ("INDEXEMPTY", Flag::IndexEmpty, &["TEXT", "TAG"]),

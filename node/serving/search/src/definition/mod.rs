@@ -3,16 +3,19 @@
 //! Source: <https://redis.io/docs/latest/commands/ft.create/>.
 
 mod field;
+mod synonyms;
 
 use quoris_engine::DocumentRef;
 use quoris_engine::meter::DOCUMENT_STEPS;
 use quoris_resp::{excerpt, format_double};
+use quoris_types::version;
 
 pub(crate) use self::field::{Field, FieldKind, Flag};
+pub use self::synonyms::Synonyms;
 use crate::aggregate::IndexFilter;
 use crate::arguments::{Arguments, name_of};
 use crate::error::{Error, Result, invalid};
-use crate::text::{Language, STOP_WORDS, fold_word};
+use crate::text::{Language, STOP_WORDS, fold_word, without_accents};
 use crate::value::{DocumentMeter, Source, check_name};
 use crate::vector::VectorSchema;
 
@@ -54,6 +57,8 @@ pub struct Definition {
     /// In ascending order. `None` stands for the default list.
     pub(crate) stop_words: Option<Vec<String>>,
     pub(crate) fields: Vec<Field>,
+    /// They are not among the arguments, and only queries use them.
+    pub synonyms: Synonyms,
 }
 
 impl Definition {
@@ -79,6 +84,7 @@ impl Definition {
             storage_options: Vec::new(),
             stop_words: None,
             fields: Vec::new(),
+            synonyms: Synonyms::default(),
         };
         let filter = definition.parse_options(&mut arguments)?;
         definition.parse_fields(arguments)?;
@@ -276,7 +282,9 @@ impl Definition {
 
     /// The cluster version from which every node can parse [`Definition::to_arguments`].
     pub fn min_version(&self) -> u32 {
-        self.language.min_version()
+        let is_extended = self.fields.iter().any(|field| field.has(Flag::IgnoreAccents))
+            || self.vector_fields().any(|(_, schema)| schema.vamana.is_some());
+        if is_extended { version::EXTENDED_SEARCH } else { self.language.min_version() }
     }
 
     pub fn covers(&self, key: &[u8]) -> bool {
@@ -322,6 +330,13 @@ impl Definition {
             None if self.key_type == KeyType::Json && !name.starts_with(b"$") => Ok(None),
             None => Source::parse(self.key_type, name).map(Some),
         }
+    }
+
+    /// Returns what a field that ignores accents indexes beside a folded word. Neither is a stop word.
+    pub(crate) fn without_accents(&self, word: impl AsRef<[u8]>) -> Option<String> {
+        let is_kept = |word: &[u8]| !word.is_empty() && !self.is_stop_word(word);
+        let plain = without_accents(str::from_utf8(word.as_ref()).ok()?);
+        plain.filter(|plain| is_kept(word.as_ref()) && is_kept(plain.as_bytes()))
     }
 
     pub(crate) fn is_stop_word(&self, word: &[u8]) -> bool {

@@ -72,7 +72,7 @@ impl<'d> Attributes<'d> {
         self.fields.iter().map(Found::text_bytes).sum()
     }
 
-    /// What a field adds to its [column of fingerprints](crate::segment::Columns::fingerprints).
+    /// The value of a field in its [column of fingerprints](crate::segment::Columns::fingerprints).
     pub fn column_fingerprint(&self, definition: &Definition, field: usize) -> Option<Fingerprint> {
         let (declared, matches) = (&definition.fields[field], self.fields[field].matches());
         let is_recorded = match (&declared.kind, matches) {

@@ -1,6 +1,6 @@
 //! One index on one replica: a list of [segments](crate::segment), and the vectors of its fields.
 //!
-//! An index is a value. An [update](update) returns another one, which shares all that is unchanged,
+//! An index is a value. An [update] returns another one, which shares all that is unchanged,
 //! so a search reads one state on any thread and without a lock. A key is present in at most one
 //! segment.
 

@@ -14,7 +14,9 @@ use crate::work::{Checkpoint, Work};
 
 /// A merge yields at least this many times its largest source, which bounds how often a document is
 /// merged. The number of segments grows with the logarithm of the documents, up to the limits below.
-const GROWTH_MIN: usize = 3;
+const GROWTH_MIN: f64 = 3.0;
+/// Each segment adds to the time of a search and repeats many terms, so a pause is used for more merges.
+const IDLE_GROWTH_MIN: f64 = 1.125;
 /// These bound the time and the memory of a merge, and the size of a set of documents.
 const SEGMENT_BYTES_MAX: usize = 128 << 20;
 const SEGMENT_DOCUMENTS_MAX: usize = 1 << 19;
@@ -33,6 +35,8 @@ pub struct TaskLimits {
     pub working_bytes: usize,
     /// Whether a graph may take more memory.
     pub may_grow: bool,
+    /// Whether the documents have not changed for a while.
+    pub is_idle: bool,
 }
 
 #[derive(Debug)]
@@ -84,8 +88,9 @@ impl Index {
         if self.has_unconfirmed {
             return None;
         }
+        let growth_min = if limits.is_idle { IDLE_GROWTH_MIN } else { GROWTH_MIN };
         if !self.segments.iter().any(|segment| segment.is_merging)
-            && let Some(sources) = self.due_merge(limits.working_bytes / MERGE_COPIES)
+            && let Some(sources) = self.due_merge(limits.working_bytes / MERGE_COPIES, growth_min)
         {
             sources.iter().for_each(|at| Arc::make_mut(&mut self.segments[*at]).is_merging = true);
             let sources = || sources.iter().map(|at| &*self.segments[*at]);
@@ -139,10 +144,13 @@ impl Index {
         self.sort_segments();
         while !self.has_unconfirmed {
             let overdue = || {
-                self.due_merge(working_bytes / MERGE_COPIES)
+                self.due_merge(working_bytes / MERGE_COPIES, GROWTH_MIN)
                     .filter(|it| it.len() > MERGED_SEGMENTS_MAX)
             };
-            let Some(sources) = self.due_merge(SMALL_MERGE_BYTES).or_else(overdue) else { break };
+            let Some(sources) = self.due_merge(SMALL_MERGE_BYTES, GROWTH_MIN).or_else(overdue)
+            else {
+                break;
+            };
             let merged = Merge::new(sources.iter().map(|at| &*self.segments[*at])).run(work)?;
             self.install_merge(&merged, work)?;
         }
@@ -150,7 +158,7 @@ impl Index {
     }
 
     /// Returns the positions of segments to merge into one of at most `bytes_max`.
-    fn due_merge(&self, bytes_max: usize) -> Option<Vec<usize>> {
+    fn due_merge(&self, bytes_max: usize, growth_min: f64) -> Option<Vec<usize>> {
         let bytes_max = bytes_max.min(SEGMENT_BYTES_MAX);
         let idle = || self.segments.iter().enumerate().filter(|(_, segment)| !segment.is_merging);
         let (mut sources, mut due_len, mut bytes, mut documents) = (Vec::new(), 0, 0, 0);
@@ -161,7 +169,7 @@ impl Index {
                 break;
             }
             sources.push(position);
-            if sources.len() > 1 && bytes >= GROWTH_MIN * segment.used_table_bytes() {
+            if sources.len() > 1 && bytes as f64 >= growth_min * segment.used_table_bytes() as f64 {
                 due_len = sources.len();
             }
         }

@@ -53,10 +53,10 @@ pub struct Update {
 /// The memory that an update may use, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct UpdateLimits {
-    /// What it adds to the index, and what one large document does.
+    /// The growth of the index, in total and by one document.
     pub growth: usize,
     pub document: usize,
-    /// What it needs only while it runs.
+    /// The memory that it needs only while it runs.
     pub working: usize,
 }
 
@@ -200,8 +200,17 @@ impl<'a> Updater<'a> {
             return Ok(());
         }
         let previous = old.map(|(at, id)| self.index.remove(at, id)).unwrap_or_default();
+        // What has expired keeps a record until it is deleted. So does a hash that a filter may accept
+        // once one of its fields has expired.
+        let depends_on_time = || {
+            document.earliest_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms)
+                || definition.filter.is_some()
+                    && document
+                        .next_expiry_ms(now_ms)
+                        .is_some_and(|at_ms| document.at(at_ms).is_some())
+        };
         let failure = match read {
-            Ok(None) if document.earliest_expiry_ms().is_none_or(|at_ms| at_ms > now_ms) => {
+            Ok(None) if !depends_on_time() => {
                 return Ok(());
             }
             Ok(None) => None,

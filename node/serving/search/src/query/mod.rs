@@ -5,10 +5,12 @@
 //!
 //! Source: <https://redis.io/docs/latest/develop/ai/search-and-query/advanced-concepts/query_syntax/>.
 
+mod explain;
 mod parse;
 mod pattern;
 mod predicates;
 mod scanner;
+mod words;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,8 +23,11 @@ pub(crate) use self::pattern::Pattern;
 use crate::arguments::lookup;
 use crate::error::{Result, invalid};
 
+/// The longest fuzzy term, and the longest pattern from its first wildcard on.
+pub(crate) const EXPANDED_BYTES_MAX: usize = 256;
+
 /// The options of a request that affect the meaning of its query.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Syntax<'a> {
     pub dialect: u8,
     pub parameters: BTreeMap<&'a [u8], &'a [u8]>,
@@ -31,6 +36,25 @@ pub(crate) struct Syntax<'a> {
     pub is_verbatim: bool,
     pub keeps_stop_words: bool,
     pub proximity: Proximity,
+    pub ignores_tag_scores: bool,
+    /// A vector clause that applies to the matches of the query.
+    pub vector: Option<GivenVector<'a>>,
+}
+
+#[derive(Clone)]
+pub(crate) struct GivenVector<'a> {
+    pub field: &'a [u8],
+    /// The name of the parameter that has the vector.
+    pub parameter: &'a [u8],
+    pub limit: VectorLimit,
+    /// Their names are in lower case.
+    pub attributes: Vec<(String, &'a [u8])>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum VectorLimit {
+    Count(usize),
+    Radius(f64),
 }
 
 #[derive(Debug)]
@@ -44,6 +68,8 @@ pub(crate) struct Query {
     pub vectors: Vec<VectorClause>,
     /// The `KNN` clause, which applies to the matches of `root`.
     pub nearest: Option<Nearest>,
+    /// Tags before `KNN` only filter, so that the nearest neighbor comes first.
+    pub scores_tags: bool,
     /// The number of [`Group`]s.
     pub groups: usize,
     /// An upper bound.
@@ -99,6 +125,10 @@ pub(crate) struct Proximity {
     pub is_in_order: bool,
 }
 
+impl Proximity {
+    pub const PHRASE: Proximity = Proximity { slop: Some(0), is_in_order: true };
+}
+
 #[derive(Debug)]
 pub(crate) struct Term {
     pub matcher: Matcher,
@@ -141,10 +171,9 @@ pub(crate) struct Nearest {
 }
 
 impl Query {
-    /// Returns the tag clauses that add to scores. Those before `KNN` only filter, so that the nearest
-    /// neighbor comes first.
+    /// Returns the tag clauses that add to scores.
     pub fn scored_tags(&self) -> Vec<usize> {
-        if self.nearest.is_some() { Vec::new() } else { self.root.tags() }
+        if self.scores_tags { self.root.tags() } else { Vec::new() }
     }
 
     /// Restricts the query to the matches of `filter`, which has no text terms.

@@ -1,4 +1,4 @@
-//! Parses the operators and the text terms of a query.
+//! Parses the operators of a query.
 //!
 //! From dialect 2 on, intersection binds more tightly than `|`, and `-`, `~` and `@field:` apply to
 //! one term. In dialect 1, `|` binds more tightly, except that a run of plain words is one operand.
@@ -11,32 +11,21 @@ use std::sync::Arc;
 use quoris_resp::{excerpt, parse_double, parse_i64};
 
 use super::scanner::{Scanner, is_name_byte};
-use super::{Group, Matcher, Node, Pattern, Proximity, Query, Syntax, Term};
+use super::{EXPANDED_BYTES_MAX, Group, Node, Pattern, Proximity, Query, Syntax};
 use crate::definition::{Definition, FieldKind, Flag};
 use crate::error::{Error, Result, invalid};
-use crate::text::{fold, fold_word, words};
 
 const BYTES_MAX: usize = 4 << 20;
 /// The total length of the substituted parameters, each of which can be used many times.
 const SUBSTITUTED_BYTES_MAX: usize = 16 << 20;
 const DEPTH_MAX: usize = 64;
 const CLAUSES_MAX: usize = 10_000;
-/// The longest fuzzy term, and the longest pattern from its first wildcard on.
-const EXPANDED_BYTES_MAX: usize = 256;
-const FUZZY_DISTANCE_MAX: usize = 3;
 /// The memory of a clause or a tag without its text, and of one byte of that text.
 const CLAUSE_BYTES: usize = 256;
 const BYTES_PER_TEXT_BYTE: usize = 2;
 
 /// `None` for a clause of stop words.
-type Clause = Option<Node>;
-
-/// The place of a word among those of a spelling.
-#[derive(Clone, Copy)]
-struct Place {
-    is_first: bool,
-    is_last: bool,
-}
+pub(super) type Clause = Option<Node>;
 
 pub(super) struct Parser<'a> {
     pub definition: &'a Definition,
@@ -44,10 +33,10 @@ pub(super) struct Parser<'a> {
     pub scanner: Scanner<'a>,
     pub query: Query,
     /// The fields that text terms search at this point.
-    fields: Arc<[usize]>,
-    is_in_modifier: bool,
-    depth: usize,
-    clauses: usize,
+    pub fields: Arc<[usize]>,
+    pub is_in_modifier: bool,
+    pub depth: usize,
+    pub clauses: usize,
     pub tags: usize,
     substituted_bytes: usize,
 }
@@ -71,6 +60,7 @@ pub(crate) fn parse(definition: &Definition, text: &[u8], syntax: &Syntax<'_>) -
             tags: Vec::new(),
             vectors: Vec::new(),
             nearest: None,
+            scores_tags: !syntax.ignores_tag_scores,
             groups: 0,
             memory_bytes: 0,
         },
@@ -84,7 +74,10 @@ pub(crate) fn parse(definition: &Definition, text: &[u8], syntax: &Syntax<'_>) -
     let has = |part: &[u8]| memchr::memmem::find(text, part).is_some();
     match parser.whole() {
         Ok(()) => {
-            let memory_bytes = BYTES_PER_TEXT_BYTE * (text.len() + parser.substituted_bytes)
+            let field_lists =
+                parser.query.terms.iter().filter(|term| Arc::strong_count(&term.fields) == 1);
+            let memory_bytes = field_lists.map(|term| size_of_val(&*term.fields)).sum::<usize>()
+                + BYTES_PER_TEXT_BYTE * (text.len() + parser.substituted_bytes)
                 + CLAUSE_BYTES * (parser.clauses + parser.tags);
             Ok(Query { memory_bytes, ..parser.query })
         }
@@ -104,7 +97,9 @@ impl<'a> Parser<'a> {
             }
         }
         match self.scanner.skip_separators() {
-            None => Ok(()),
+            None => {
+                self.syntax.vector.as_ref().map_or(Ok(()), |vector| self.add_given_vector(vector))
+            }
             Some(_) => Err(self.scanner.syntax_error()),
         }
     }
@@ -133,7 +128,7 @@ impl<'a> Parser<'a> {
         Ok(self.group(children, self.syntax.proximity))
     }
 
-    fn group(&mut self, mut children: Vec<Node>, proximity: Proximity) -> Clause {
+    pub(super) fn group(&mut self, mut children: Vec<Node>, proximity: Proximity) -> Clause {
         if children.len() <= 1 {
             return children.pop();
         }
@@ -141,7 +136,7 @@ impl<'a> Parser<'a> {
         Some(Node::And(Group { number: self.query.groups - 1, children, proximity }))
     }
 
-    fn count_clause(&mut self) -> Result {
+    pub(super) fn count_clause(&mut self) -> Result {
         self.clauses += 1;
         if self.clauses > CLAUSES_MAX {
             return Err(invalid!("A query must not have more than {CLAUSES_MAX} clauses"));
@@ -258,141 +253,6 @@ impl<'a> Parser<'a> {
         Ok(Some(Node::Missing { field }))
     }
 
-    /// Parses a phrase, a term or `*`.
-    fn text(&mut self) -> Result<Clause> {
-        if let Some(phrase) = self.scanner.quoted() {
-            return self.phrase(phrase);
-        }
-        if let Some(pattern) = self.scanner.wildcard() {
-            let pattern = Pattern::wildcard(&fold(self.substitute(pattern)?));
-            return Ok(Some(self.term(Matcher::Pattern(checked(pattern)?))));
-        }
-        if self.scanner.peek() == Some(b'%') {
-            return self.fuzzy();
-        }
-        let start = self.scanner;
-        let mut has_head = self.scanner.eat("*");
-        if has_head && !self.scanner.is_at_word() && self.scanner.peek() != Some(b'$') {
-            let is_alone =
-                self.depth == 1 && self.clauses == 1 && self.scanner.skip_separators().is_none();
-            let is_valid = is_alone || (self.syntax.dialect > 1 && !self.is_in_modifier);
-            return if is_valid { Ok(Some(Node::All)) } else { Err(start.syntax_error()) };
-        }
-        let mut run = Vec::new();
-        loop {
-            let spellings = self.spellings()?;
-            let has_tail = self.scanner.eat("*");
-            run.extend(self.any_spelling(spellings, |parser, word, place| {
-                let (has_head, has_tail) = (has_head && place.is_first, has_tail && place.is_last);
-                if !has_head && !has_tail {
-                    return parser.plain_word(word, parser.syntax.is_verbatim);
-                }
-                let pattern = Pattern::affix(has_head, word.into_bytes(), has_tail);
-                Ok(Some(parser.term(Matcher::Pattern(checked(pattern)?))))
-            })?);
-            if has_tail || !(self.scanner.continues_compound() || !has_head && self.continues_run())
-            {
-                return Ok(self.group(run, self.syntax.proximity));
-            }
-            has_head = false;
-            self.count_clause()?;
-        }
-    }
-
-    /// In dialect 1, advances to the next word if it is a plain one.
-    fn continues_run(&mut self) -> bool {
-        if self.syntax.dialect > 1 || self.scanner.skip_separators().is_none() {
-            return false;
-        }
-        let mut ahead = self.scanner;
-        ahead.word().is_ok()
-            && ahead.peek() != Some(b'*')
-            && self.scanner.clone().wildcard().is_none()
-    }
-
-    /// Parses a word or a parameter, and returns the sequences of words that it can stand for. A
-    /// parameter is one word as it is given, or the words that a document with that text has.
-    fn spellings(&mut self) -> Result<Vec<Vec<String>>> {
-        if self.scanner.peek() != Some(b'$') {
-            return Ok(vec![vec![self.scanner.word()?]]);
-        }
-        let value = self.parameter()?;
-        let mut parts = Vec::new();
-        for word in words(value) {
-            if !parts.is_empty() {
-                self.count_clause()?;
-            }
-            parts.push(word);
-        }
-        let whole = vec![fold_word(value)];
-        Ok(if parts.is_empty() || parts == whole { vec![whole] } else { vec![whole, parts] })
-    }
-
-    /// Returns a clause that requires all words of any spelling. `clause_of` makes that of one word.
-    fn any_spelling(
-        &mut self,
-        spellings: Vec<Vec<String>>,
-        clause_of: impl Fn(&mut Self, String, Place) -> Result<Clause>,
-    ) -> Result<Clause> {
-        let mut alternatives = Vec::new();
-        for words in spellings {
-            let (count, mut children) = (words.len(), Vec::new());
-            for (position, word) in words.into_iter().enumerate() {
-                let place = Place { is_first: position == 0, is_last: position + 1 == count };
-                children.extend(clause_of(self, word, place)?);
-            }
-            alternatives.extend(self.group(children, self.syntax.proximity));
-        }
-        Ok(any_of(alternatives))
-    }
-
-    fn phrase(&mut self, text: &[u8]) -> Result<Clause> {
-        if text.is_empty() {
-            return self.plain_word(String::new(), true);
-        }
-        let mut children = Vec::new();
-        for word in words(text) {
-            self.count_clause()?;
-            children.extend(self.plain_word(word, true)?);
-        }
-        Ok(self.group(children, Proximity { slop: Some(0), is_in_order: true }))
-    }
-
-    fn fuzzy(&mut self) -> Result<Clause> {
-        let distance = (0..FUZZY_DISTANCE_MAX).take_while(|_| self.scanner.eat("%")).count();
-        let mut spellings = self.spellings()?;
-        while let [words] = &mut spellings[..]
-            && self.scanner.continues_compound()
-        {
-            self.count_clause()?;
-            words.push(self.scanner.word()?);
-        }
-        (0..distance).try_for_each(|_| self.scanner.expect("%"))?;
-        self.any_spelling(spellings, |parser, word, _| {
-            if word.len() > EXPANDED_BYTES_MAX {
-                return Err(invalid!("A fuzzy term must not exceed {EXPANDED_BYTES_MAX} bytes"));
-            }
-            Ok(Some(parser.term(Matcher::Fuzzy(word, distance))))
-        })
-    }
-
-    fn plain_word(&mut self, word: String, is_verbatim: bool) -> Result<Clause> {
-        if word.is_empty() {
-            let keeps_empty = |field: &usize| self.definition.fields[*field].has(Flag::IndexEmpty);
-            if !self.fields.iter().any(keeps_empty) {
-                return Err(empty_not_indexed());
-            }
-        } else if !self.syntax.keeps_stop_words && self.definition.is_stop_word(word.as_bytes()) {
-            return Ok(None);
-        }
-        Ok(Some(self.term(if is_verbatim { Matcher::Exact(word) } else { Matcher::Stemmed(word) })))
-    }
-
-    fn term(&mut self, matcher: Matcher) -> Node {
-        self.query.terms.push(Term { matcher, fields: self.fields.clone() });
-        Node::Term(self.query.terms.len() - 1)
-    }
-
     /// Parses `$name`, and returns its value.
     pub(super) fn parameter(&mut self) -> Result<&'a [u8]> {
         if self.syntax.dialect == 1 || !self.scanner.accept("$") {
@@ -410,16 +270,21 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn value_of(&mut self, name: &[u8]) -> Result<&'a [u8]> {
+    pub(super) fn value_of(&mut self, name: &[u8]) -> Result<&'a [u8]> {
         let value = self.syntax.parameters.get(name);
         let value = value.ok_or_else(|| invalid!("No such parameter `{}`", excerpt(name)))?;
-        self.substituted_bytes += value.len();
+        self.count_substitution(value).map(|()| *value)
+    }
+
+    /// Counts a parameter or a synonym.
+    pub(super) fn count_substitution(&mut self, text: &[u8]) -> Result {
+        self.substituted_bytes += text.len();
         if self.substituted_bytes > SUBSTITUTED_BYTES_MAX {
             return Err(invalid!(
                 "The parameters of a query must not exceed {SUBSTITUTED_BYTES_MAX} bytes"
             ));
         }
-        Ok(value)
+        Ok(())
     }
 
     /// Parses the next `$name: value` of a list of attributes. Returns `None` after the closing brace.
@@ -493,7 +358,7 @@ impl<'a> Parser<'a> {
 
 const BOOLEANS: &[(&str, bool)] = &[("true", true), ("1", true), ("false", false), ("0", false)];
 
-fn any_of(mut children: Vec<Node>) -> Clause {
+pub(super) fn any_of(mut children: Vec<Node>) -> Clause {
     if children.len() > 1 { Some(Node::Or(children)) } else { children.pop() }
 }
 

@@ -1,5 +1,7 @@
 //! Wildcard patterns, including prefixes, suffixes and infixes.
 
+use crate::text::without_accents;
+
 /// Stands for any sequence of characters.
 const ANY: u16 = 256;
 /// Stands for one character.
@@ -42,6 +44,26 @@ impl Pattern {
             }
         }
         pattern
+    }
+
+    /// The inverse of [`Pattern::wildcard`].
+    pub fn to_text(&self) -> Vec<u8> {
+        let mut text = Vec::new();
+        for piece in
+            self.prefix.iter().map(|byte| u16::from(*byte)).chain(self.rest.iter().copied())
+        {
+            match u8::try_from(piece) {
+                Ok(byte @ (b'*' | b'?' | b'\\')) => text.extend([b'\\', byte]),
+                Ok(byte) => text.push(byte),
+                Err(_) => text.push(if piece == ANY { b'*' } else { b'?' }),
+            }
+        }
+        text
+    }
+
+    /// `None` if it has no accents.
+    pub fn without_accents(&self) -> Option<Self> {
+        Some(Pattern::wildcard(without_accents(str::from_utf8(&self.to_text()).ok()?)?.as_bytes()))
     }
 
     /// The bytes with which all matches start.

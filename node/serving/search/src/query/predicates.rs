@@ -4,12 +4,13 @@ use quoris_resp::{excerpt, parse_double};
 
 use super::parse::{Parser, checked, empty_not_indexed};
 use super::scanner::{Scanner, is_name_byte};
-use super::{Nearest, Node, Pattern, TagClause, VectorClause};
+use super::{GivenVector, Nearest, Node, Pattern, TagClause, VectorClause, VectorLimit};
 use crate::arguments::parse_integer;
 use crate::definition::{FieldKind, Flag};
 use crate::error::{Result, invalid};
 use crate::text::{fold_tag, unescape};
 use crate::value::check_name;
+use crate::vector::VectorSchema;
 
 const TAGS_MAX: usize = 100_000;
 /// Each vector clause keeps a distance for each of its matches.
@@ -161,7 +162,7 @@ impl Parser<'_> {
         let start = self.scanner;
         let field = self.field()?;
         let vector = self.vector(start, field)?;
-        self.query.nearest = Some(Nearest { vector, count });
+        (self.query.nearest, self.query.scores_tags) = (Some(Nearest { vector, count }), false);
         while !self.scanner.accept("]") {
             let name = excerpt(self.scanner.raw(is_name_byte)).to_ascii_lowercase();
             let value = self.value()?;
@@ -183,12 +184,42 @@ impl Parser<'_> {
         Ok(())
     }
 
+    pub(super) fn add_given_vector(&mut self, given: &GivenVector<'_>) -> Result {
+        let unknown = || invalid!("Expected a VECTOR field, but got `{}`", excerpt(given.field));
+        let (field, schema) =
+            self.vector_field(self.definition.field(given.field)).ok_or_else(unknown)?;
+        let bytes = self.value_of(given.parameter)?;
+        let vector = self.add_vector(field, schema, bytes)?;
+        self.query.vectors[vector].alias = Some(Vec::new());
+        match given.limit {
+            VectorLimit::Count(count) => self.query.nearest = Some(Nearest { vector, count }),
+            VectorLimit::Radius(radius) => {
+                self.query.add_filter(Node::VectorRange { vector, radius })
+            }
+        }
+        given
+            .attributes
+            .iter()
+            .try_for_each(|(name, value)| self.set_vector_attribute(vector, name, value))
+    }
+
+    fn vector_field(&self, field: Option<usize>) -> Option<(usize, VectorSchema)> {
+        if let FieldKind::Vector(schema) = self.kind(field?) {
+            Some((field?, *schema))
+        } else {
+            None
+        }
+    }
+
     /// Parses the parameter with a query vector, and returns the position of its clause.
     fn vector(&mut self, start: Scanner<'_>, field: Option<usize>) -> Result<usize> {
-        let Some((field, FieldKind::Vector(schema))) = field.map(|it| (it, self.kind(it))) else {
-            return Err(start.error("Expected a VECTOR field"));
-        };
+        let (field, schema) =
+            self.vector_field(field).ok_or_else(|| start.error("Expected a VECTOR field"))?;
         let vector = self.parameter()?;
+        self.add_vector(field, schema, vector)
+    }
+
+    fn add_vector(&mut self, field: usize, schema: VectorSchema, vector: &[u8]) -> Result<usize> {
         if vector.len() != schema.vector_bytes() {
             return Err(invalid!(
                 "Error parsing vector similarity query: query vector blob size ({}) does not match index's expected size ({}).",
@@ -237,11 +268,14 @@ impl Parser<'_> {
                 }
                 self.query.vectors[vector].alias.replace(alias).is_none()
             }
-            "ef_runtime" if is_nearest && has_graph => {
+            "ef_runtime" | "search_window_size" if is_nearest && has_graph => {
                 self.query.vectors[vector].ef_runtime = positive;
                 positive.is_some()
             }
-            "batch_size" if is_nearest => positive.is_some(),
+            "batch_size" | "search_buffer_capacity" if is_nearest => positive.is_some(),
+            "use_search_history" if is_nearest => {
+                [&b"ON"[..], b"OFF", b"AUTO"].iter().any(|it| it.eq_ignore_ascii_case(value))
+            }
             "hybrid_policy" if is_nearest => {
                 [&b"BATCHES"[..], b"ADHOC_BF"].iter().any(|it| it.eq_ignore_ascii_case(value))
             }

@@ -4,11 +4,13 @@
 //!
 //! Source: <https://redis.io/docs/latest/commands/ft.search/>.
 
+mod excerpts;
 mod rank;
 mod rows;
 
 use quoris_resp::excerpt;
 
+use self::excerpts::Styles;
 pub(crate) use self::rows::Rows;
 use crate::arguments::Arguments;
 use crate::definition::{Definition, FieldKind, Flag, KeyType};
@@ -32,6 +34,7 @@ pub(crate) struct Search {
     /// `None` for `NOCONTENT`.
     content: Option<Content>,
     shown: Shown,
+    styles: Styles,
 }
 
 /// What a reply has between the key and the content of each result.
@@ -81,7 +84,8 @@ impl Search {
         query: &[u8],
         mut arguments: Arguments<'_>,
     ) -> Result<Self> {
-        let (mut options, mut shown) = (Options::new(), Shown::default());
+        let (mut options, mut shown, mut styles) =
+            (Options::new(), Shown::default(), Styles::default());
         let (mut offset, mut limit, mut has_content) = (0, 10, true);
         let (mut sort, mut returned, mut filters) = (None, None, Vec::new());
         while let Some(option) = arguments.keyword() {
@@ -90,6 +94,7 @@ impl Search {
                 "WITHSCORES" => shown.score = true,
                 "WITHPAYLOADS" => shown.payload = true,
                 "WITHSORTKEYS" => shown.sort_key = true,
+                "HIGHLIGHT" | "SUMMARIZE" => styles.parse(definition, &option, &mut arguments)?,
                 "LIMIT" => (offset, limit) = parse_limit(&mut arguments)?,
                 "RETURN" => returned = Some(arguments.list("RETURN")?),
                 "SORTBY" if sort.is_some() => {
@@ -112,6 +117,15 @@ impl Search {
         let is_scored = limit > 0 && (shown.score || sort.is_none());
         let mut selection = options.finish(definition, query, is_scored)?;
         filters.into_iter().for_each(|filter| selection.query.add_filter(filter));
+        selection.is_highlighted = has_content && !styles.is_empty();
+        if selection.is_highlighted
+            && definition.key_type == KeyType::Json
+            && (returned.is_none() || selection.dialect > 2)
+        {
+            return Err(invalid!(
+                "On a JSON index, HIGHLIGHT and SUMMARIZE need RETURN with text fields, and DIALECT 1 or 2"
+            ));
+        }
         let content = match returned {
             _ if !has_content => None,
             Some([]) => None,
@@ -124,7 +138,7 @@ impl Search {
             }
             None => None,
         };
-        Ok(Search { selection, offset, limit, sort, content, shown })
+        Ok(Search { selection, offset, limit, sort, content, shown, styles })
     }
 
     pub fn memory_bytes(&self) -> usize {

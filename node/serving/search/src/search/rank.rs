@@ -201,12 +201,22 @@ impl Search {
             row.payload = source.load(document, 1, work)?;
         }
         let Some(content) = &self.content else { return Ok(()) };
+        let style = |identifier: &[u8], mut text: Vec<u8>, work: &mut Work<'_>| -> Result<_> {
+            if self.selection.is_highlighted {
+                let words = matches.matched_words(work)?;
+                self.styles.apply(index.definition(), (identifier, &mut text), words, work)?;
+            }
+            Ok(text)
+        };
         for (name, attribute) in &content.attributes {
             let value = match attribute {
                 Attribute::Distance(vector) => {
                     matches.distance(*vector, id).map(|it| format_number(it).into())
                 }
-                Attribute::Stored(source) => source.load(document, self.selection.dialect, work)?,
+                Attribute::Stored(source) => {
+                    let text = source.load(document, self.selection.dialect, work)?;
+                    text.map(|text| style(&source.identifier, text, work)).transpose()?
+                }
             };
             if let Some(value) = value {
                 work.reserve(PAIR_BYTES + name.len())?;
@@ -218,7 +228,8 @@ impl Search {
                 work.reserve(PAIR_BYTES + name.len() + value.len())?;
                 let name = name.to_cow();
                 if !content.has(&name) && payload_field.is_none_or(|it| it.identifier != *name) {
-                    row.fields.push((name.into_owned(), value.to_cow().into_owned()));
+                    let text = style(&name, value.to_cow().into_owned(), work)?;
+                    row.fields.push((name.into_owned(), text));
                 }
             }
         }

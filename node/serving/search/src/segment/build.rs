@@ -217,13 +217,13 @@ impl<'a> Builder<'a> {
     ) -> Result {
         let (definition, document) = (self.definition, self.current());
         let declared = &definition.fields[field];
-        let (first_token, mut greatest) = (self.words.tokens.len(), 0.0_f64);
+        let (first_token, mut variants, mut greatest) = (self.words.tokens.len(), 0, 0.0_f64);
         let Self { words, word_states, position, buffer, .. } = self;
         for text in texts {
             if words.tokens.len() > first_token {
                 *position = position.saturating_add(GAP_POSITIONS - 1);
             }
-            let mut add = |word: &mut Vec<u8>| {
+            let mut add = |word: &mut Vec<u8>, is_variant: bool| {
                 let len = word.len();
                 word.extend([WORD_END, language.0]);
                 let term = words.number(word);
@@ -242,7 +242,8 @@ impl<'a> Builder<'a> {
                     (state.document, state.frequency) = (document, previous + weight);
                     state.is_stemmed |= !declared.has(Flag::NoStem);
                     greatest = greatest.max(state.frequency);
-                    *position = position.saturating_add(1);
+                    *position = position.saturating_add((!is_variant).into());
+                    variants += usize::from(is_variant);
                     words.tokens.push(Token {
                         term,
                         document,
@@ -252,15 +253,21 @@ impl<'a> Builder<'a> {
                 }
                 work.spend(60 + len)
             };
-            for_each_word(text, buffer, &mut add)?;
+            for_each_word(text, buffer, |word, _| {
+                // The word stays too, because stemmers need its accents.
+                let variant =
+                    declared.has(Flag::IgnoreAccents).then(|| definition.without_accents(&*word));
+                add(word, false)?;
+                variant.flatten().map_or(Ok(()), |variant| add(&mut variant.into_bytes(), true))
+            })?;
             if text.is_empty() && declared.has(Flag::IndexEmpty) {
-                add(&mut Vec::new())?;
+                add(&mut Vec::new(), false)?;
             }
         }
         let count = self.words.tokens.len() - first_token;
         let (length, facts) =
             (&mut self.lengths[document as usize], &mut self.facts[document as usize]);
-        *length = (f64::from(*length) + weight * count as f64) as f32;
+        *length = (f64::from(*length) + weight * (count - variants) as f64) as f32;
         facts.greatest_frequency = facts.greatest_frequency.max(greatest as f32);
         self.grow(count);
         Ok(())

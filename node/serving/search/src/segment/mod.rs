@@ -60,7 +60,7 @@ pub(crate) struct Tables {
     size: usize,
 }
 
-/// What a segment knows about one document.
+/// The fixed properties of one document in a segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Facts {
     /// Covers everything that is indexed.

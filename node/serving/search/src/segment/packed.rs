@@ -120,9 +120,6 @@ impl StringList {
 
     /// The indexes of the strings, in ascending order of the strings.
     pub fn order(&self) -> impl Iterator<Item = usize> + use<> {
-        let head = |string: &[u8]| {
-            (0..8).fold(0_u64, |head, at| head << 8 | u64::from(*string.get(at).unwrap_or(&0)))
-        };
         let mut heads: Vec<_> = (0..self.len()).map(|at| (head(self.get(at)), at)).collect();
         heads.sort_unstable_by_key(|(head, _)| *head);
         for equal in heads.chunk_by_mut(|left, right| left.0 == right.0) {
@@ -152,20 +149,34 @@ impl Strings {
         &self.bytes[self.bounds.span(index)]
     }
 
+    /// Returns a test of whether the string with an index is less than `sought`.
+    #[inline]
+    fn precedes(&self, sought: &[u8]) -> impl Fn(usize) -> bool {
+        let sought_head = head(sought);
+        move |index| {
+            let Range { start, end } = self.bounds.span(index);
+            let mask = !u64::MAX.unbounded_shr(8 * (end - start).min(8) as u32);
+            match self.bytes[start..].first_chunk().map(|it| u64::from_be_bytes(*it) & mask) {
+                Some(head) if head != sought_head => head < sought_head,
+                _ => self.bytes[start..end] < *sought,
+            }
+        }
+    }
+
     pub fn find(&self, string: &[u8]) -> Option<usize> {
-        let index = bisect(0..self.len, |index| self.get(index) < string);
+        let index = bisect(0..self.len, self.precedes(string));
         (index < self.len && self.get(index) == string).then_some(index)
     }
 
     /// The index of the first string from `start` on that is not less than `string`. It is fast if
     /// that is near.
     pub fn seek(&self, start: usize, string: &[u8]) -> usize {
-        gallop(start..self.len, |index| self.get(index) < string)
+        gallop(start..self.len, self.precedes(string))
     }
 
     /// The indexes of the strings that start with `prefix`.
     pub fn with_prefix(&self, prefix: &[u8]) -> Range<usize> {
-        let start = bisect(0..self.len, |index| self.get(index) < prefix);
+        let start = bisect(0..self.len, self.precedes(prefix));
         start..gallop(start..self.len, |index| self.get(index).starts_with(prefix))
     }
 
@@ -189,6 +200,12 @@ impl Strings {
     pub fn heap_bytes(&self) -> usize {
         self.bytes.len() + self.bounds.heap_bytes()
     }
+}
+
+/// The first eight bytes, filled up with zeros. Strings whose heads differ have the order of those.
+#[inline]
+fn head(string: &[u8]) -> u64 {
+    (0..8).fold(0, |head, at| head << 8 | u64::from(*string.get(at).unwrap_or(&0)))
 }
 
 /// The first index for which `is_before` does not hold, or the end of the range.
@@ -223,7 +240,10 @@ mod tests {
             let values: Vec<_> =
                 (0..random.usize(..70)).map(|_| random.usize(..1 << width)).collect();
             let packed = Packed::new(values.iter().copied());
-            assert_eq!(Vec::from_iter((0..values.len()).map(|index| packed.get(index))), values);
+            assert_eq!(
+                (0..values.len()).map(|index| packed.get(index)).collect::<Vec<_>>(),
+                values
+            );
         }
     }
 
@@ -231,7 +251,7 @@ mod tests {
     fn lookups_agree_with_a_scan() {
         let mut random = fastrand::Rng::with_seed(1);
         let mut string =
-            |len_max| Vec::from_iter((0..random.usize(..=len_max)).map(|_| random.u8(..3)));
+            |len_max| (0..random.usize(..=len_max)).map(|_| random.u8(..3)).collect::<Vec<_>>();
         let sorted =
             Vec::from_iter((0..200).map(|_| string(11)).collect::<std::collections::BTreeSet<_>>());
         let (mut reversed, mut list) = (StringList::default(), StringList::default());

@@ -1,4 +1,4 @@
-//! What can change about the documents of a segment without indexing them again.
+//! The properties of a segment's documents that can change without indexing them again.
 //!
 //! The records are the leaves of a tree whose clones share their nodes, so a change copies one path.
 //! Each node summarizes its records, which finds the few that expire or have failed.

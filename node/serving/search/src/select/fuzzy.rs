@@ -8,22 +8,22 @@ use crate::segment::Strings;
 use crate::segment::terms::{WORD_END, split_word};
 use crate::work::Work;
 
-/// The greatest distance of a query.
-const DISTANCE_MAX: usize = 3;
 const FAR: u8 = u8::MAX;
 
 /// The distances from a prefix of `depth` characters to those prefixes of the target whose length
-/// differs by at most [`DISTANCE_MAX`].
+/// differs by at most [`Row::DISTANCE`].
 #[derive(Clone, Copy)]
-struct Row {
+struct Row<const CELLS: usize> {
     depth: usize,
-    cells: [u8; 2 * DISTANCE_MAX + 1],
+    cells: [u8; CELLS],
 }
 
-impl Row {
+impl<const CELLS: usize> Row<CELLS> {
+    const DISTANCE: usize = CELLS / 2;
+
     fn first(target: &[char]) -> Self {
         let distance =
-            |cell: usize| cell.checked_sub(DISTANCE_MAX).filter(|len| *len <= target.len());
+            |cell: usize| cell.checked_sub(Self::DISTANCE).filter(|len| *len <= target.len());
         Row {
             depth: 0,
             cells: std::array::from_fn(|cell| distance(cell).map_or(FAR, |it| it as u8)),
@@ -32,7 +32,7 @@ impl Row {
 
     /// The character of the target after the prefix that a cell stands for.
     fn next_character(&self, cell: usize, target: &[char]) -> Option<char> {
-        target.get((self.depth + cell).checked_sub(DISTANCE_MAX)?).copied()
+        target.get((self.depth + cell).checked_sub(Self::DISTANCE)?).copied()
     }
 
     fn next(&self, character: char, target: &[char]) -> Self {
@@ -46,7 +46,7 @@ impl Row {
                     diagonal.min(above).min(left.saturating_add(1))
                 }
                 // It is either the empty prefix of the target, or beyond one of its ends.
-                None if self.depth + cell < DISTANCE_MAX => above,
+                None if self.depth + cell < Self::DISTANCE => above,
                 None => FAR,
             };
             next.cells[cell] = left;
@@ -56,12 +56,13 @@ impl Row {
 
     /// The distance to the whole target.
     fn distance(&self, target: &[char]) -> u8 {
-        let cell = (target.len() + DISTANCE_MAX).checked_sub(self.depth);
+        let cell = (target.len() + Self::DISTANCE).checked_sub(self.depth);
         cell.and_then(|cell| self.cells.get(cell)).copied().unwrap_or(FAR)
     }
 }
 
-/// Calls `visit` with the index of each term whose word is within `distance` of `target`.
+/// Calls `visit` with the index of each term whose word is within `distance` of `target`. That is
+/// from 1 to 4.
 pub(super) fn for_each_near(
     terms: &Strings,
     target: &str,
@@ -69,10 +70,19 @@ pub(super) fn for_each_near(
     work: &mut Work<'_>,
     visit: &mut dyn FnMut(usize, &mut Work<'_>) -> Result,
 ) -> Result {
-    assert!(distance <= DISTANCE_MAX);
-    let (target, distance) = (&target.chars().collect::<Vec<_>>()[..], distance as u8);
+    let walk = [walk::<3>, walk::<5>, walk::<7>, walk::<9>][distance - 1];
+    walk(terms, &target.chars().collect::<Vec<_>>(), work, visit)
+}
+
+fn walk<const CELLS: usize>(
+    terms: &Strings,
+    target: &[char],
+    work: &mut Work<'_>,
+    visit: &mut dyn FnMut(usize, &mut Work<'_>) -> Result,
+) -> Result {
+    let distance = Row::<CELLS>::DISTANCE as u8;
     // The characters of the previous word, each with the row after it.
-    let mut path = vec![('\0', Row::first(target))];
+    let mut path = vec![('\0', Row::<CELLS>::first(target))];
     let (mut index, mut sought) = (0, Vec::new());
     'terms: while index < terms.len() {
         work.spend(120)?;

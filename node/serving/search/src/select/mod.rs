@@ -13,7 +13,8 @@ mod terms;
 mod vectors;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quoris_resp::{excerpt, parse_i64};
 use quoris_types::SlotSet;
@@ -36,6 +37,7 @@ use crate::text::Language;
 use crate::work::Work;
 
 /// The options that all commands with a query have.
+#[derive(Clone)]
 pub(crate) struct Options<'a> {
     pub syntax: Syntax<'a>,
     language: Option<Language>,
@@ -108,7 +110,12 @@ impl<'a> Options<'a> {
             // Counts are always exact.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
             "FORMAT" if arguments.accept("STRING") => {}
-            "FORMAT" | "EXPANDER" | "EXPLAINSCORE" | "HIGHLIGHT" | "SUMMARIZE" => {
+            // Words are always expanded to their stems and synonyms.
+            "EXPANDER"
+                if arguments.accept("SYNONYM")
+                    || arguments.accept("SBSTEM")
+                    || arguments.accept("DEFAULT") => {}
+            "FORMAT" | "EXPANDER" | "EXPLAINSCORE" => {
                 return Err(Error::unsupported(option));
             }
             _ => return Err(invalid!("Unknown argument `{option}`")),
@@ -124,8 +131,11 @@ impl<'a> Options<'a> {
         is_scored: bool,
     ) -> Result<Selection> {
         let query = query::parse(definition, query, &self.syntax)?;
+        let language = self.language.unwrap_or(definition.language);
         Ok(Selection {
-            stem_names: stem_names(&query, self.language.unwrap_or(definition.language)),
+            stem_names: stem_names(&query, language),
+            language,
+            is_highlighted: false,
             has_scored_terms: !(query.root.terms().is_empty() && query.scored_tags().is_empty()),
             query,
             dialect: self.syntax.dialect,
@@ -147,7 +157,10 @@ pub(crate) struct Selection {
     pub timeout_ms: Option<u64>,
     pub scorer: Scorer,
     pub is_scored: bool,
-    has_scored_terms: bool,
+    pub has_scored_terms: bool,
+    /// Whether the caller will ask for [`SegmentMatches::matched_words`].
+    pub is_highlighted: bool,
+    pub language: Language,
     stem_names: Vec<Vec<u8>>,
     /// `INKEYS`
     keys: Option<Vec<Vec<u8>>>,
@@ -205,6 +218,7 @@ impl Selection {
                 terms: Terms::expand(definition, segment, self, &mut members, work)?,
                 groups: vec![BitSet::default(); query.groups],
                 distances: vec![Vec::new(); query.vectors.len()],
+                words: OnceCell::new(),
             };
             if let (true, Cow::Owned(own)) = (self.needs_statistics(), &mut statistics) {
                 matches.terms.count(&visible, own, work)?;
@@ -243,7 +257,7 @@ impl Selection {
 
 /// The result of a [`Selection`] on one shard.
 pub(crate) struct Matches<'a> {
-    /// Those with any match.
+    /// The segments with any match.
     pub segments: Vec<SegmentMatches<'a>>,
     index: &'a Index,
     selection: &'a Selection,
@@ -258,7 +272,11 @@ pub(crate) struct SegmentMatches<'a> {
     groups: Vec<BitSet>,
     /// For each vector clause, in ascending order of the documents.
     distances: Vec<Vec<(DocumentId, f64)>>,
+    words: OnceCell<MatchedWords>,
 }
+
+/// Words of a segment, each with the fields that have it and the number of its bytes that match.
+pub(crate) type MatchedWords = BTreeMap<Vec<u8>, Vec<(usize, usize)>>;
 
 /// The scores of a segment's matches.
 pub(crate) enum Scores {
@@ -279,6 +297,16 @@ impl Scores {
 }
 
 impl SegmentMatches<'_> {
+    /// The words that the terms of the query match, unless those are negated. As in Redis, they are
+    /// those of all fields.
+    pub fn matched_words(&self, work: &mut Work<'_>) -> Result<&MatchedWords> {
+        if let Some(words) = self.words.get() {
+            return Ok(words);
+        }
+        let words = self.terms.words(work)?;
+        Ok(self.words.get_or_init(|| words))
+    }
+
     /// The distance of a match in a vector clause, unless it does not satisfy that clause.
     pub fn distance(&self, vector: usize, id: DocumentId) -> Option<f64> {
         let distances = &self.distances[vector];
@@ -321,7 +349,7 @@ impl<'a> Matches<'a> {
 
     /// Returns the words and stems by which each document matches, in the order of the query.
     /// `documents` are among the matches.
-    pub fn matched_words(
+    pub fn matched_terms(
         &self,
         matches: &SegmentMatches<'a>,
         documents: &BitSet,

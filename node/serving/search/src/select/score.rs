@@ -53,7 +53,7 @@ pub(super) const SCORERS: &[(&str, Scorer)] = &[
 ];
 
 impl Scorer {
-    pub(super) fn reads_terms(self) -> bool {
+    pub fn reads_terms(self) -> bool {
         !matches!(self, Scorer::DocumentScore | Scorer::Hamming)
     }
 
@@ -113,7 +113,7 @@ impl<'a> Scoring<'a> {
             (self.selection, self.matches);
         let (SegmentMatches { segment, documents, .. }, len) = (matches, self.ranks.len());
         work.spend(2 * documents.cost_ns() + len)?;
-        let mut scores = vec![0.0; len];
+        let mut scores = zeros(len);
         self.add(&query.root, 1.0, documents, &mut scores, work)?;
         match (scorer, &self.definition.score_field) {
             (Scorer::DisjunctionMax, _) => {}
@@ -172,7 +172,7 @@ impl<'a> Scoring<'a> {
             Node::Term(term) => (terms.expansions(*term)).try_for_each(|members| {
                 self.add_expansion((*term, members), weight, within, scores, work)
             }),
-            Node::Tags(clause) if self.selection.query.nearest.is_none() => {
+            Node::Tags(clause) if self.selection.query.scores_tags => {
                 self.add_tags(*clause, weight, within, scores, work)
             }
             Node::And(group) => {
@@ -207,10 +207,10 @@ impl<'a> Scoring<'a> {
         scores: &mut [f64],
         work: &mut Work<'_>,
     ) -> Result {
-        let mut sums = vec![0.0; scores.len()];
+        let mut sums = zeros(scores.len());
         for child in children {
             work.spend(scores.len())?;
-            let mut parts = vec![0.0; scores.len()];
+            let mut parts = zeros(scores.len());
             self.add(child, weight, within, &mut parts, work)?;
             sums.iter_mut().zip(parts).for_each(|(sum, part)| *sum += part);
         }
@@ -349,6 +349,11 @@ impl<'a> Scoring<'a> {
         }
         Ok(())
     }
+}
+
+/// The allocator would clear a large block by returning its pages, which would then fault one by one.
+fn zeros(len: usize) -> Vec<f64> {
+    std::iter::repeat_n(std::hint::black_box(0.0), len).collect()
 }
 
 /// The inverse of 1 plus the number of different bits, or 0 if the lengths differ.

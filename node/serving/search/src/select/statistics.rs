@@ -6,7 +6,7 @@ use crate::codec::{Decoder, Encoder};
 use crate::error::Result;
 use crate::segment::{LENGTH_UNITS_PER_WORD, Visible};
 
-/// What scores need to know about the documents of all shards. It is a sum over the documents.
+/// The input of scores from the documents of all shards. It is a sum over the documents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     documents: u64,
@@ -56,6 +56,15 @@ impl Statistics {
         })
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        const ENTRY_BYTES: usize = 80;
+        self.frequencies
+            .values()
+            .flat_map(BTreeMap::keys)
+            .map(|name| ENTRY_BYTES + name.len())
+            .sum()
+    }
+
     pub(super) fn add_documents(&mut self, visible: &Visible<'_>) {
         self.documents += visible.len as u64;
         self.length_units += visible.length_units;
@@ -71,9 +80,15 @@ impl Statistics {
         }
     }
 
+    /// The alternatives of a clause in ascending order, each with its number of documents.
+    pub(crate) fn frequencies(&self, clause: usize) -> impl Iterator<Item = (&[u8], u64)> {
+        let counts = self.frequencies.get(&(clause as u64)).into_iter().flatten();
+        counts.map(|(name, count)| (&name[..], *count))
+    }
+
     // A document can be newer than the statistics, so none of the following is ever zero.
 
-    pub(super) fn documents(&self) -> f64 {
+    pub(crate) fn documents(&self) -> f64 {
         self.documents.max(1) as f64
     }
 

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::fuzzy::for_each_near;
-use super::{Selection, Statistics};
+use super::{MatchedWords, Selection, Statistics};
 use crate::bit_set::BitSet;
 use crate::definition::{Definition, Flag};
 use crate::error::{Result, invalid};
 use crate::query::{Matcher, Pattern, Query, TagClause, Term};
 use crate::segment::terms::{field_bytes, split_word, stemmed_word, tag_of, word_prefix};
 use crate::segment::{Postings, Segment, Tables, Visible};
-use crate::text::Language;
+use crate::text::{Language, first_character, is_unspaced};
 use crate::work::Work;
 
 /// The most terms of a segment to which one query may expand, and of all segments of a shard.
@@ -76,8 +76,9 @@ impl<'a> Terms<'a> {
             let start = members.len();
             let mut add = |index, source, work: &mut Work<'_>| {
                 let (word, field) = split_word(tables.words.terms.get(index));
-                let is_used =
-                    selection.needs_statistics() || term.fields.binary_search(&field).is_ok();
+                let is_used = selection.needs_statistics()
+                    || selection.is_highlighted
+                    || term.fields.binary_search(&field).is_ok();
                 if is_used
                     && (source == Source::Itself || !definition.fields[field].has(Flag::NoStem))
                 {
@@ -122,7 +123,7 @@ impl<'a> Terms<'a> {
             .chunk_by(|left, right| left.name == right.name)
     }
 
-    /// Those of `members` that are in the fields which a query term searches, with their postings.
+    /// The `members` that are in the fields which a query term searches, with their postings.
     pub fn searched<'m>(
         &'m self,
         term: usize,
@@ -136,6 +137,28 @@ impl<'a> Terms<'a> {
     /// The postings of everything that a query term matches.
     pub fn postings(&self, term: usize) -> impl Iterator<Item = (&Member<'a>, Postings<'a>)> {
         self.searched(term, &self.members[self.starts[term]..self.starts[term + 1]])
+    }
+
+    /// The words of the query terms that are not negated.
+    pub fn words(&self, work: &mut Work<'_>) -> Result<MatchedWords> {
+        const WORD_BYTES: usize = 128;
+        let mut words = MatchedWords::new();
+        for term in self.query.root.terms() {
+            // A single unspaced character is found as the start of a pair.
+            let len = match &self.query.terms[term].matcher {
+                Matcher::Pattern(it) if first_character(it.prefix()).is_some_and(is_unspaced) => {
+                    it.prefix().len()
+                }
+                _ => usize::MAX,
+            };
+            for member in &self.members[self.starts[term]..self.starts[term + 1]] {
+                let word = split_word(self.tables.words.terms.get(member.index)).0;
+                work.reserve(WORD_BYTES + word.len())?;
+                work.spend(LOOKUP_NS)?;
+                words.entry(word.to_vec()).or_default().push((member.field, len));
+            }
+        }
+        Ok(words)
     }
 
     /// Visits the postings of the tags that match one pattern of a clause.

@@ -31,7 +31,7 @@ pub(super) struct Codec {
     pub origin: Arc<[f64]>,
 }
 
-/// What follows the components of a quantized code.
+/// The values that follow the components of a quantized code.
 struct Trailer {
     scale: f32,
     norm: f32,

@@ -213,8 +213,7 @@ impl Graph {
     pub fn write(&self, out: &mut CacheWriter<'_>) -> io::Result<()> {
         self.rows.write(VectorId::to_le_bytes, out)?;
         out.array(self.nodes.iter().map(|node| node.to_le_bytes()))?;
-        let mut upper =
-            Vec::from_iter(self.entry.iter().flat_map(|(layer, node)| [*layer as u32, *node]));
+        let mut upper = self.entry.map_or_else(Vec::new, |(layer, node)| vec![layer as u32, node]);
         for ((layer, node), links) in &self.upper_links {
             upper.extend([*layer as u32, *node, links.len() as u32].iter().chain(links));
         }

@@ -37,7 +37,7 @@ const DEFAULT_EF_MIN: usize = 64;
 const PREFETCH_VECTORS: usize = 6;
 const CACHE_LINE_BYTES: usize = 64;
 
-/// What is stored for each ID.
+/// The data of each ID.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
     pub(super) codec: Codec,
@@ -308,9 +308,9 @@ impl Vectors {
             VectorOutcome::Rebuild(next)
                 if next.graph.as_ref().is_some_and(|it| it.end() < next.table.end()) =>
             {
-                self.rebuild = Some(next.clone());
+                self.rebuild = Some((**next).clone());
             }
-            VectorOutcome::Rebuild(next) => return self.adopt(next.clone(), work).map(Some),
+            VectorOutcome::Rebuild(next) => return self.adopt((**next).clone(), work).map(Some),
         }
         Ok(None)
     }
@@ -368,7 +368,7 @@ pub(crate) struct VectorTask {
 #[derive(Debug)]
 pub(crate) enum VectorOutcome {
     Graph(Arc<Graph>),
-    Rebuild(Rebuild),
+    Rebuild(Box<Rebuild>),
 }
 
 impl VectorTask {
@@ -385,7 +385,7 @@ impl VectorTask {
             let is_used = |id| vectors.used.contains(next.sources[id as usize]);
             next.graph = Some(self.extend(next.graph.as_deref(), &next.table, is_used, work)?);
         }
-        Ok(VectorOutcome::Rebuild(next))
+        Ok(VectorOutcome::Rebuild(Box::new(next)))
     }
 
     fn begin_rebuild(&self, work: &mut Work<'_>) -> Result<Rebuild> {

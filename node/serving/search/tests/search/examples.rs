@@ -25,20 +25,28 @@ pub fn show(reply: &Reply) -> String {
 }
 
 /// Runs a script. A line is a write, or the arguments of a search, ` -> ` and its reply, of which `…`
-/// stands for the rest. A line that starts with `?` is a query in dialect 2 without content.
-fn run(definition: &str, script: &str) -> Store {
-    let mut store = Store::new(&words(definition));
+/// stands for the rest. A line that starts with `?` is a query in dialect 2 without content. One that
+/// starts with `HYBRID` or `SPELLCHECK` is that command.
+pub fn run(definition: &str, script: &str) -> Store {
+    run_on(Store::new(&words(definition)), script)
+}
+
+pub fn run_on(mut store: Store, script: &str) -> Store {
     let mut wrong = Vec::new();
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let Some((request, expected)) = line.split_once(" -> ") else {
             store.write(&words(line));
             continue;
         };
-        let arguments = match request.strip_prefix("? ") {
-            Some(query) => ["i", query, "NOCONTENT", "DIALECT", "2"].map(Vec::from).to_vec(),
-            None => words(&format!("i {request}")),
+        let (kind, arguments) = match request.split_once(' ') {
+            Some(("?", query)) => {
+                (Kind::Search, ["i", query, "NOCONTENT", "DIALECT", "2"].map(Vec::from).to_vec())
+            }
+            Some(("HYBRID", rest)) => (Kind::Hybrid, words(&format!("i {rest}"))),
+            Some(("SPELLCHECK", rest)) => (Kind::Spellcheck, words(&format!("i {rest}"))),
+            _ => (Kind::Search, words(&format!("i {request}"))),
         };
-        let reply = show(&store.reply(Kind::Search, &arguments, Protocol::Resp2));
+        let reply = show(&store.reply(kind, &arguments, Protocol::Resp2));
         if !expected.strip_suffix('…').map_or(reply == expected, |start| reply.starts_with(start))
         {
             wrong.push(format!("{line}, but got {reply}"));
@@ -88,7 +96,7 @@ fn text_queries() {
         @none:x -> [0]
         ? (( -> error: Syntax error at offset 2…
         ? $x -> error: No such parameter `x`
-        pear HIGHLIGHT -> error: HIGHLIGHT is not supported
+        pear EXPLAINSCORE -> error: EXPLAINSCORE is not supported
         "#,
     );
 }
@@ -366,7 +374,10 @@ fn keys_and_fields_expire_without_being_reported() {
         store.update([]);
         assert_eq!(show(&store.reply(Kind::Search, &words("i *"), Protocol::Resp2)), reply);
         let has_expired = |key: &u8| store.index.any_expired(now_ms, |it| it == [*key]);
-        assert_eq!(Vec::from_iter(b"ab".iter().copied().filter(has_expired)), expired.as_bytes());
+        assert_eq!(
+            b"ab".iter().copied().filter(has_expired).collect::<Vec<_>>(),
+            expired.as_bytes()
+        );
     }
     assert_eq!(store.index.next_expiry_ms(), None);
     ["DEL a", "DEL b"].into_iter().for_each(|command| store.write(&words(command)));

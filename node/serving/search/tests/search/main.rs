@@ -2,6 +2,9 @@
 
 mod aggregate;
 mod examples;
+mod excerpts;
+mod hybrid;
+mod language;
 mod limits;
 mod random;
 mod shards;

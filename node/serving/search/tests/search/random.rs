@@ -153,7 +153,7 @@ fn queries_match_a_scan_on_any_division_into_shards() {
         }
         for (index, reply) in earlier {
             let again =
-                store.request(&[(&index, &all)], Kind::Search, &everything, Protocol::Resp2);
+                Store::request(&[(&index, &all)], Kind::Search, &everything, Protocol::Resp2);
             assert_eq!(
                 Reply::parse(&again.unwrap()).unwrap().unwrap().0,
                 reply,
@@ -203,8 +203,7 @@ fn queries_match_a_scan_on_any_division_into_shards() {
             let (sort, offset) = (rng.choice(sorts).unwrap(), rng.u8(..5));
             let page = search(&format!("WITHSCORES SCORER {scorer} {sort} LIMIT {offset} 4"));
             let on = |shards| {
-                store
-                    .request(shards, Kind::Search, &page, Protocol::Resp3)
+                Store::request(shards, Kind::Search, &page, Protocol::Resp3)
                     .unwrap()
                     .escape_ascii()
                     .to_string()
@@ -218,8 +217,7 @@ fn queries_match_a_scan_on_any_division_into_shards() {
             // One shard sends rows, and three send groups.
             let steps = rng.choice(GROUPINGS).unwrap();
             let on = |shards| {
-                store
-                    .request(shards, Kind::Aggregate, &search(steps), Protocol::Resp2)
+                Store::request(shards, Kind::Aggregate, &search(steps), Protocol::Resp2)
                     .unwrap()
                     .escape_ascii()
                     .to_string()
@@ -261,7 +259,7 @@ fn random_queries_and_options_never_panic() {
             arguments.extend(pieces(rng, &options, 4));
         }
         let reply =
-            store.request(&[(&store.index, &all)], Kind::Search, &arguments, Protocol::Resp2);
+            Store::request(&[(&store.index, &all)], Kind::Search, &arguments, Protocol::Resp2);
         accepted += usize::from(reply.is_ok());
     }
     assert!(accepted > 1000, "{accepted}");

@@ -63,10 +63,12 @@ pub fn request(
     }
     let mut out = Vec::new();
     let writer = &mut Writer::new(&mut out, protocol);
-    if kind == Kind::Aggregate {
+    if let Kind::Aggregate | Kind::Hybrid = kind {
         let result = merge_aggregation(&request, parts, &mut |_| Ok(()), max_result_bytes)?;
-        let access = CursorAccess { user: b"", index: b"", now_ms: 0 };
-        Cursors::new(0).reply(result, access, usize::MAX, writer)?;
+        if let Some(result) = result.write_unless_cursor(writer) {
+            let access = CursorAccess { user: b"", index: b"", now_ms: 0 };
+            Cursors::new(0).reply(result, access, usize::MAX, writer)?;
+        }
     } else {
         merge(&request, definition, parts)?.write(writer);
     }

@@ -24,10 +24,13 @@ pub fn words(line: &str) -> Vec<Vec<u8>> {
 
 impl Store {
     pub fn new(definition: &[Vec<u8>]) -> Self {
+        Store::of(Definition::parse(definition).unwrap())
+    }
+
+    pub fn of(definition: Definition) -> Self {
         let engine = Engine::new(Settings::default(), Seeds { hash: [0; 16] });
-        let definition = Arc::new(Definition::parse(definition).unwrap());
         Store {
-            index: Index::new(definition, engine.keyspace().hasher().clone()),
+            index: Index::new(Arc::new(definition), engine.keyspace().hasher().clone()),
             engine,
             now_ms: 1000,
         }
@@ -58,7 +61,8 @@ impl Store {
 
     /// Runs the tasks that are due. Their outcomes are yet to be installed.
     pub fn run_tasks(&mut self) -> Vec<Outcome> {
-        let limits = TaskLimits { working_bytes: usize::MAX, may_grow: true };
+        let is_idle = self.index.document_count() % 4 == 1;
+        let limits = TaskLimits { working_bytes: usize::MAX, may_grow: true, is_idle };
         let tasks: Vec<_> = std::iter::from_fn(|| self.index.begin_task(limits)).collect();
         tasks.iter().map(|task| task.run(&mut |_| Ok(())).unwrap()).collect()
     }
@@ -98,7 +102,6 @@ impl Store {
 
     /// Runs a request on several shards.
     pub fn request(
-        &self,
         shards: &[(&Index, &SlotSet)],
         kind: Kind,
         arguments: &[Vec<u8>],
@@ -109,11 +112,11 @@ impl Store {
 
     /// Runs a request on one shard, and checks that three shards give the same reply.
     pub fn reply(&self, kind: Kind, arguments: &[Vec<u8>], protocol: Protocol) -> Reply {
-        let one = self.request(&[(&self.index, &SlotSet::all())], kind, arguments, protocol);
+        let one = Store::request(&[(&self.index, &SlotSet::all())], kind, arguments, protocol);
         if kind != Kind::Info {
             let sets = slot_sets(3);
             let shards: Vec<_> = sets.iter().map(|slots| (&self.index, slots)).collect();
-            assert_eq!(self.request(&shards, kind, arguments, protocol), one);
+            assert_eq!(Store::request(&shards, kind, arguments, protocol), one);
         }
         match one {
             Ok(bytes) => {

@@ -7,7 +7,7 @@ use quoris_engine::types::geohash::{Point, distance_m};
 use quoris_resp::Protocol;
 use quoris_search::{Kind, UpdateError, UpdateLimits};
 
-use crate::examples::show;
+use crate::examples::{run, run_on, show};
 use crate::shards::changes;
 use crate::store::{Store, words};
 
@@ -22,7 +22,7 @@ struct Document {
 
 /// Short words are frequent, and most long ones occur once.
 fn word(rng: &mut Rng) -> String {
-    (0..rng.usize(1..8)).map(|_| rng.choice(['a', 'b', 'c', 'é', '語']).unwrap()).collect()
+    (0..rng.usize(1..8)).map(|_| rng.choice(['a', 'b', 'c', 'é', 'ა']).unwrap()).collect()
 }
 
 fn point(rng: &mut Rng) -> Point {
@@ -203,4 +203,13 @@ fn an_update_stops_at_its_limits() {
     let bytes = store.index.memory_bytes();
     store.write(&words("DEL large"));
     assert!(store.index.memory_bytes() < bytes / 100, "a removed document counts as freed");
+}
+
+#[test]
+fn filter_accepts_a_hash_once_a_field_has_expired() {
+    let script = "HSET a g x hold 1\nHPEXPIRE a 100 FIELDS 1 hold\n? * -> [0]";
+    let mut store = run("i FILTER !exists(@hold) SCHEMA g TAG hold TAG", script);
+    store.now_ms += 101;
+    store.update([]);
+    run_on(store, "? * -> [1 a]");
 }

@@ -75,7 +75,7 @@ impl Fixture {
     fn search(&self, query: &str, vector: &[f32]) -> Vec<(usize, f64)> {
         let line = format!("i '{query}' RETURN 1 d SORTBY d LIMIT 0 10000 DIALECT 2 PARAMS 2 q");
         let arguments = [words(&line), vec![bytes_of(vector)]].concat();
-        let reply = self.store.request(
+        let reply = Store::request(
             &[(&self.store.index, &SlotSet::all())],
             Kind::Search,
             &arguments,
@@ -164,9 +164,11 @@ fn codes_hide_no_neighbor_from_a_scan() {
         let scaled: Vec<(_, Vec<_>)> = scaled
             .map(|(key, scale)| (key, fixture.near(key).iter().map(|x| x * scale).collect()))
             .collect();
-        let queries = Vec::from_iter(
-            scaled.iter().map(|it| it.1.clone()).chain((0..10).map(|key| fixture.near(key))),
-        );
+        let queries = scaled
+            .iter()
+            .map(|it| it.1.clone())
+            .chain((0..10).map(|key| fixture.near(key)))
+            .collect::<Vec<_>>();
         fixture.set(scaled);
         for query in queries {
             let all = fixture.search("*=>[KNN 1000 @v $q AS d]", &query);
@@ -230,7 +232,7 @@ fn equal_vectors_neither_hide_others_nor_each_other() {
         fixture.vectors.remove(&key);
     }
     let found = fixture.search("*=>[KNN 3 @v $q AS d]", &common);
-    assert_eq!(Vec::from_iter(found.iter().map(|it| it.0)), [1600, 1601, 1602]);
+    assert_eq!(found.iter().map(|it| it.0).collect::<Vec<_>>(), [1600, 1601, 1602]);
     assert!(fixture.recall(101) >= 0.97);
 }
 

@@ -36,7 +36,7 @@ pub(super) struct DatabaseIndexes {
 struct Summary {
     totals: Totals,
     with_backlog: BTreeSet<u64>,
-    /// Those that are being built, or have failed.
+    /// The indexes that are being built, or have failed.
     incomplete: BTreeSet<u64>,
 }
 

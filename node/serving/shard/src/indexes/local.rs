@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quoris_engine::KeyHasher;
 use quoris_env::spawn_local;
-use quoris_search::{Change, Checkpoint, Definition, Index, Update, UpdateError};
+use quoris_search::{Change, Checkpoint, Definition, Index, Update, UpdateError, UpdateLimits};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -59,7 +59,7 @@ pub(super) enum Phase {
     Disabled,
 }
 
-/// What is discarded with an index. Dropping it cancels the jobs.
+/// The state that is discarded with an index. Dropping it cancels the jobs.
 struct Contents {
     index: Arc<Index>,
     index_bytes: usize,
@@ -84,6 +84,8 @@ struct Backlog {
     written: Load,
     scanned: Load,
     removals: usize,
+    /// Of the values that it does not share with their keys.
+    copied_bytes: usize,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -107,7 +109,7 @@ impl Drop for Job {
     }
 }
 
-/// What an index adds to the totals of its replica.
+/// The share of an index in the totals of its replica.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Totals {
     /// As eviction counts it: without the keys that the next updates remove.
@@ -164,6 +166,13 @@ impl Load {
     fn is_long(self, resources: &Resources) -> bool {
         self.keys >= resources.limits.backlog_keys || self.value_bytes >= BACKLOG_VALUE_BYTES
     }
+
+    /// A few huge values do not stop the writers of other keys.
+    fn is_overlong(self, resources: &Resources) -> bool {
+        self.keys >= OVERLONG_FACTOR * resources.limits.backlog_keys
+            || self.keys >= OVERLONG_FACTOR
+                && self.value_bytes >= OVERLONG_FACTOR * BACKLOG_VALUE_BYTES
+    }
 }
 
 impl LocalIndex {
@@ -203,9 +212,10 @@ impl LocalIndex {
 
     pub fn totals(&self, resources: &Resources) -> Totals {
         let Contents { index, index_bytes, dead_bytes, task_bytes, .. } = &self.contents;
-        let (mut backlog_keys, mut removals) = (0, 0);
+        let (mut backlog_keys, mut backlog_bytes, mut removals) = (0, 0, 0);
         for backlog in self.contents.backlogs() {
             backlog_keys += backlog.update.changes.len();
+            backlog_bytes += CHANGE_BYTES * backlog.update.changes.len() + backlog.copied_bytes;
             removals += backlog.removals;
         }
         // The next eviction would otherwise count the keys of the last one again.
@@ -216,7 +226,7 @@ impl LocalIndex {
         let pressure = self.pressure(resources);
         Totals {
             memory_bytes: index_bytes - removed_bytes,
-            transient_bytes: removed_bytes + dead_bytes + task_bytes + CHANGE_BYTES * backlog_keys,
+            transient_bytes: removed_bytes + dead_bytes + task_bytes + backlog_bytes,
             backlog_keys,
             building: matches!(
                 self.phase,
@@ -233,9 +243,7 @@ impl LocalIndex {
     pub fn pressure(&self, resources: &Resources) -> Pressure {
         match self.contents.backlog.written {
             _ if self.contents.running.is_none() => Pressure::None,
-            load if load.keys >= OVERLONG_FACTOR * resources.limits.backlog_keys => {
-                Pressure::Overlong
-            }
+            load if load.is_overlong(resources) => Pressure::Overlong,
             load if load.is_long(resources) => Pressure::Long,
             _ => Pressure::None,
         }
@@ -272,15 +280,22 @@ impl LocalIndex {
             return self.phase == Phase::Waiting;
         };
         resources.room_bytes(self.has_fit) > needed_bytes
-            && (self.oversized_key.is_none() || resources.key_bytes_max() > needed_bytes)
+            && (self.oversized_key.is_none() || {
+                let UpdateLimits { document, working, .. } = resources.update_limits();
+                document.min(working) as u64 > needed_bytes
+            })
     }
 
     /// Adds the committed state of a key to the backlog.
     pub fn note(&mut self, key: &[u8], change: &Change, is_scanned: bool) {
-        let Backlog { update, written, scanned, removals } = &mut self.contents.backlog;
+        let Backlog { update, written, scanned, removals, copied_bytes } =
+            &mut self.contents.backlog;
+        let copied = |change: &Change| change.document.as_ref().map_or(0, |it| it.copied_bytes());
+        *copied_bytes += copied(change);
         *removals += usize::from(change.document.is_none());
         if let Some(previous) = update.changes.insert(key.into(), change.clone()) {
             *removals -= usize::from(previous.document.is_none());
+            *copied_bytes -= copied(&previous);
         } else {
             let load = if is_scanned { scanned } else { written };
             load.keys += 1;
@@ -319,18 +334,18 @@ impl LocalIndex {
             || self.index().any_expired(now_ms, test)
     }
 
-    /// Returns the index with the whole backlog, or how to get it. `None` if it no longer fits.
+    /// Returns the index with the whole backlog, or how to get it. `None` if it does not follow the writes.
     pub fn view(&mut self, now_ms: u64, resources: &Resources) -> Option<View> {
         let is_current = |contents: &Contents| {
             contents.backlogs().all(|backlog| backlog.update.changes.is_empty())
                 && contents.index.next_expiry_ms().is_none_or(|at_ms| at_ms > now_ms)
         };
-        if !is_current(&self.contents) && self.contents.running.is_none() {
+        if self.follows_writes() && !is_current(&self.contents) && self.contents.running.is_none() {
             self.update(now_ms, resources);
         }
         let Contents { index, backlog, running, .. } = &self.contents;
         Some(match running.as_ref().filter(|_| !is_current(&self.contents)) {
-            _ if self.phase != Phase::Ready => return None,
+            _ if !self.follows_writes() => return None,
             None => View::Current(Arc::clone(index)),
             Some(running) => View::Updating {
                 result: running.result.clone(),
@@ -338,6 +353,10 @@ impl LocalIndex {
                 place: Rc::clone(&self.searches),
             },
         })
+    }
+
+    fn follows_writes(&self) -> bool {
+        matches!(self.phase, Phase::Scanning | Phase::Finishing | Phase::Ready)
     }
 
     /// Whether it needs another update.
@@ -379,7 +398,7 @@ impl LocalIndex {
         let job = self.spawn(resources, work, move |local, result, resources| {
             let backlog = local.contents.running.take().map(|running| running.backlog);
             resources.lazy_free.release((backlog, local.install(result, resources)));
-            sender.send_replace((local.phase == Phase::Ready).then(|| Arc::clone(local.index())));
+            sender.send_replace(local.follows_writes().then(|| Arc::clone(local.index())));
         });
         self.contents.running = Some(Running { backlog, result, _job: job });
         estimate_ns
@@ -396,7 +415,7 @@ impl LocalIndex {
                 (self.contents.index_bytes, self.contents.dead_bytes) =
                     (index.memory_bytes(), index.dead_bytes());
                 let previous = std::mem::replace(&mut self.contents.index, Arc::new(index));
-                self.begin_tasks(resources);
+                self.begin_tasks(/* is_idle */ false, resources);
                 Some(previous)
             }
             Err(UpdateError::OutOfMemory { bytes, key }) => {
@@ -409,10 +428,10 @@ impl LocalIndex {
     }
 
     /// No update may be running.
-    fn begin_tasks(&mut self, resources: &Resources) {
+    fn begin_tasks(&mut self, is_idle: bool, resources: &Resources) {
         self.contents.upkeep.retain(|job| !job.0.is_finished());
         while let Some(task) =
-            Arc::make_mut(&mut self.contents.index).begin_task(resources.task_limits())
+            Arc::make_mut(&mut self.contents.index).begin_task(resources.task_limits(is_idle))
         {
             let (id, bytes) = (self.id, task.working_bytes());
             let work = async move |resources: &Resources| {
@@ -449,17 +468,19 @@ impl LocalIndex {
         self.phase == Phase::Ready && self.contents.index_bytes >= resources.limits.cached_bytes_min
     }
 
-    /// Called about once per second. Starts the tasks that have waited for memory, and saves the cache.
+    /// Called about once per second. Starts the tasks that have waited for memory or for a pause, and
+    /// saves the cache.
     pub fn check(&mut self, resources: &Resources) {
         let bytes = self.contents.index_bytes + self.contents.dead_bytes;
+        let progress = self.index().progress();
+        let is_unchanged =
+            std::mem::replace(&mut self.contents.checked_progress, progress) == progress;
         if self.contents.running.is_none() {
-            self.begin_tasks(resources);
+            self.begin_tasks(is_unchanged, resources);
         }
-        let Contents { index, upkeep, saved_progress, checked_progress, checks_since_save, .. } =
-            &mut self.contents;
-        let (progress, documents) = (index.progress(), index.document_count() as u64);
-        let is_idle =
-            std::mem::replace(checked_progress, progress) == progress && upkeep.is_empty();
+        let Contents { index, upkeep, saved_progress, checks_since_save, .. } = &mut self.contents;
+        let (is_idle, documents) =
+            (is_unchanged && upkeep.is_empty(), index.document_count() as u64);
         let unsaved = if resources.caches.file_bytes(self.id).is_some() {
             progress - *saved_progress
         } else {

@@ -21,7 +21,7 @@ mod resources;
 mod workers;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Add;
 use std::rc::Rc;
@@ -29,15 +29,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::task::AtomicWaker;
 use quoris_cluster::Cluster;
 use quoris_engine::{Engine, SlotSet};
 use quoris_env::{Env, SearchLimits, Transport, next_tick};
 use quoris_search::{Definition, Index};
-use quoris_topology::IndexRecord;
+use quoris_topology::{IndexRecord, Synonym};
 use tokio::sync::{Notify, watch};
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
 use self::caches::IndexCaches;
 pub use self::crashes::CrashedIndexes;
@@ -99,7 +100,7 @@ pub(crate) enum Pressure {
     Overlong,
 }
 
-/// What a search gets for the current state.
+/// The index for the current state, or the way to get it.
 pub(crate) enum View {
     Current(Arc<Index>),
     Updating {
@@ -146,7 +147,7 @@ pub(crate) struct IndexLinks {
 
 /// The indexes of one replica.
 pub(crate) struct SearchIndexes {
-    /// The parsed arguments of the records, by ID.
+    /// The parsed records, by revision.
     definitions: RefCell<BTreeMap<u64, Arc<Definition>>>,
     /// The version of the topology's indexes that `databases` reflects.
     version: Cell<u64>,
@@ -239,13 +240,19 @@ impl SearchIndexes {
         &self,
         record: &IndexRecord,
     ) -> quoris_search::Result<Arc<Definition>> {
-        if let Some(definition) = self.definitions.borrow().get(&record.id) {
+        if let Some(definition) = self.definitions.borrow().get(&record.revision()) {
             return Ok(Arc::clone(definition));
         }
         let arguments = [&record.name].into_iter().chain(&record.arguments);
         let arguments: Vec<_> = arguments.map(|argument| &argument.0[..]).collect();
-        let definition = Arc::new(Definition::parse(&arguments)?);
-        self.definitions.borrow_mut().insert(record.id, Arc::clone(&definition));
+        let mut definition = Definition::parse(&arguments)?;
+        definition.synonyms = record
+            .synonyms
+            .iter()
+            .map(|Synonym(word, group)| (&word.0[..], &group.0[..]))
+            .collect();
+        let definition = Arc::new(definition);
+        self.definitions.borrow_mut().insert(record.revision(), Arc::clone(&definition));
         Ok(definition)
     }
 
@@ -275,13 +282,13 @@ impl SearchIndexes {
                 biased;
                 () = self.has_work.notified() => {}
                 changed = topology.changed() => if changed.is_err() { return },
-                () = self.has_changes.notified() => drop(timeout(BATCH_DELAY, self.has_work.notified()).await),
+                () = self.has_changes.notified().then(|()| sleep(BATCH_DELAY)) => {}
                 () = next_tick(if is_loaded() { CHECK_INTERVAL } else { LOAD_CHECK_INTERVAL }), if is_active => {}
             }
         }
     }
 
-    /// Tells those who wait for builds, or for less pressure.
+    /// Wakes the tasks that wait for builds, or for less pressure.
     fn announce(&self, is_loaded: impl Fn() -> bool) {
         let IndexStats { building, failed, .. } = self.stats();
         self.cluster.fitness.set_incomplete_indexes(building + failed > 0);
@@ -436,7 +443,8 @@ impl SearchIndexes {
             .is_some_and(|it| it.any_expired(now_ms, test))
     }
 
-    /// Returns a ready index with its whole backlog, without what has expired at `now_ms`.
+    /// Returns an index with its whole backlog, without what has expired at `now_ms`. `None` before its
+    /// scan has begun, and after it has failed.
     pub(crate) fn view(&self, db: u16, id: u64, now_ms: u64) -> Option<View> {
         let view = self.change(|databases, _, resources| {
             databases.get_mut(&db)?.change(id, resources, |local| local.view(now_ms, resources))?
@@ -517,8 +525,8 @@ impl SearchIndexes {
                 Err(error) => tracing::error!(%error, "failed to parse the definition of an index"),
             }
         }
-        let definitions = wanted.values().flatten();
-        self.definitions.replace(definitions.map(|(id, it)| (*id, Arc::clone(it))).collect());
+        let revisions: BTreeSet<_> = indexes.records().iter().map(IndexRecord::revision).collect();
+        self.definitions.borrow_mut().retain(|revision, _| revisions.contains(revision));
         for (db, definitions) in wanted {
             let database = databases.entry(db).or_insert_with(|| DatabaseIndexes::new(db));
             if !database.set_definitions(

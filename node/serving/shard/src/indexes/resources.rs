@@ -1,4 +1,4 @@
-//! What the indexes of a replica share, and the memory that they may take.
+//! The services that the indexes of a replica share, and the memory that they may take.
 
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
@@ -60,7 +60,7 @@ impl Resources {
     }
 
     /// The bytes that one key may add to an index. It may displace at most half of a cache.
-    pub fn key_bytes_max(&self) -> u64 {
+    fn key_bytes_max(&self) -> u64 {
         self.host.get().memory_limit().map_or(u64::MAX, |limit| {
             let evictable_bytes = limit.bytes as f64 * (1.0 - self.unevictable_fraction.get());
             let excess =
@@ -79,8 +79,9 @@ impl Resources {
     }
 
     /// Searches scan the vectors that a graph lacks, so graphs take only spare memory.
-    pub fn task_limits(&self) -> TaskLimits {
+    pub fn task_limits(&self, is_idle: bool) -> TaskLimits {
         TaskLimits {
+            is_idle,
             working_bytes: (self.accountant.headroom() / 4).max(NEGLIGIBLE_BYTES) as usize,
             may_grow: self.room_bytes(/* has_fit */ true) > 0,
         }

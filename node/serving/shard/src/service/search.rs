@@ -67,7 +67,7 @@ enum Obstacle {
 
 const UNAVAILABLE: Obstacle = Obstacle::Failed(IndexError::Unavailable);
 
-/// What a search has waited for.
+/// The results of a search's earlier waits.
 struct Progress<'a> {
     /// The shard time at which it began, until an entry with a later time has been applied.
     uncommitted_ms: Option<u64>,
@@ -151,18 +151,23 @@ impl<F: Frontend> Service<F> {
                 engine.last_stamp().now_ms,
             )
         };
-        if state != IndexState::Ready {
-            let index = indexes.index(db, id).filter(|_| read.accepts_incomplete);
-            return index
-                .map(|index| IndexView { index, state, slots })
-                .ok_or(Obstacle::Failed(IndexError::Incomplete(state)));
+        if state != IndexState::Ready && !read.accepts_incomplete {
+            return Err(Obstacle::Failed(IndexError::Incomplete(state)));
         }
         if progress.lock.is_none() && self.may_revive_key(read, now_ms) {
             return Err(Obstacle::Locks);
         }
-        let index = match indexes.view(db, id, now_ms).ok_or(Obstacle::Outdated)? {
-            View::Current(index) => index,
-            View::Updating { mut result, has_all_changes, place } => {
+        let index = match indexes.view(db, id, now_ms) {
+            None if state == IndexState::Ready => return Err(Obstacle::Outdated),
+            None => {
+                return Ok(IndexView {
+                    index: indexes.index(db, id).ok_or(UNAVAILABLE)?,
+                    state,
+                    slots,
+                });
+            }
+            Some(View::Current(index)) => index,
+            Some(View::Updating { mut result, has_all_changes, place }) => {
                 progress.place = Some(Place { indexes, _share: place });
                 let updated = result.changed().await.ok().and_then(|()| result.borrow().clone());
                 updated.filter(|_| has_all_changes).ok_or(Obstacle::Outdated)?

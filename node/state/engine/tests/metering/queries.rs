@@ -109,7 +109,7 @@ fn attribute(builder: &mut Builder<'_>) -> Vec<String> {
 }
 
 fn search_option(builder: &mut Builder<'_>) -> Vec<String> {
-    match builder.below(8) {
+    match builder.below(9) {
         0 | 1 => {
             let item = attribute(builder);
             list(builder, "RETURN", &item)
@@ -118,6 +118,9 @@ fn search_option(builder: &mut Builder<'_>) -> Vec<String> {
         3 => list(builder, "INFIELDS", &split("t")),
         4 => repeated(builder, &split("FILTER n 0 inf")),
         5 => split("LIMIT 0 100000"),
+        6 => {
+            split(&builder.pick(&["RETURN 1 t HIGHLIGHT", "RETURN 1 t SUMMARIZE FRAGS 9999 LEN 1"]))
+        }
         _ => split(&builder.pick(&["SORTBY t", "WITHSCORES", "SCORER TFIDF", "SLOP 9 INORDER"])),
     }
 }

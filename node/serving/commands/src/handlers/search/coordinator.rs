@@ -4,19 +4,23 @@
 //! once. A leader answers only for exactly those slots and that definition, or not at all. The whole
 //! attempt is then repeated, until `standalone-timeout`.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::try_join_all;
 use quoris_engine::spec::KeyAccess;
+use quoris_engine::version::UPGRADE_PENDING;
 use quoris_engine::{CommandError, Result};
 use quoris_resp::Reply;
 use quoris_search::{Definition, Kind, Request, Statistics};
-use quoris_types::version::PARTIAL_GROUPS;
+use quoris_topology::ShardId;
+use quoris_types::version::{EXTENDED_SEARCH, PARTIAL_GROUPS};
 use tokio::time::{Instant, sleep};
 
 use super::parts::{HeldRequest, RETRY_CODE, Step, Task, UNAVAILABLE};
-use super::{Call, catch_up, failure};
+use super::{Call, Identity, catch_up, failure};
 use crate::declare::NodeCx;
 use crate::search_state::Assignment;
 
@@ -36,6 +40,8 @@ pub(super) struct Collected {
     pub(super) task: Task,
     pub(super) definition: Arc<Definition>,
     pub(super) outputs: Vec<Vec<u8>>,
+    /// How long each shard took to answer.
+    pub(super) times: Vec<(ShardId, Duration)>,
 }
 
 /// Deletes the documents of the index that argument 1 names now. Returns the ID of its record.
@@ -48,7 +54,7 @@ pub(super) async fn delete_documents(cx: &NodeCx<'_>, call: &Call) -> Result<u64
         let parse =
             |current: &Definition| Request::parse(current, Kind::Keys, &name).map_err(failure);
         let index = call.resolve_with(cx, name[0], KeyAccess::REMOVE, parse).await?;
-        if index.0 != id {
+        if index.0.id != id {
             return Err(REPLACED);
         }
         attempt(cx, call.db, index, Kind::Keys, &name).await
@@ -57,14 +63,32 @@ pub(super) async fn delete_documents(cx: &NodeCx<'_>, call: &Call) -> Result<u64
     Ok(id)
 }
 
-/// Runs a request on all shards.
-pub(super) async fn collect(cx: &NodeCx<'_>, call: &Call, kind: Kind) -> Result<Collected> {
-    let dialect = cx.gateway.config.borrow().search_default_dialect().to_string();
-    let mut arguments = call.arguments();
-    if is_query(kind) {
-        // The client's own `DIALECT` follows, and replaces it.
-        arguments.splice(2..2, ["DIALECT", &dialect].map(str::as_bytes));
+/// Adds `DIALECT` to the arguments of a query. The client's own follows, and replaces it.
+pub(super) fn with_default_dialect<'a>(
+    kind: Kind,
+    mut arguments: Vec<&'a [u8]>,
+    dialect: &'a str,
+) -> Vec<&'a [u8]> {
+    if matches!(kind, Kind::Search | Kind::Aggregate | Kind::Spellcheck) {
+        arguments.splice(2..2, ["DIALECT", dialect].map(str::as_bytes));
     }
+    arguments
+}
+
+/// Runs a request on all shards. `arguments` start with the name of the index.
+pub(super) async fn collect(
+    cx: &NodeCx<'_>,
+    call: &Call,
+    kind: Kind,
+    arguments: Vec<&[u8]>,
+) -> Result<Collected> {
+    if kind == Kind::Hybrid
+        && cx.gateway.cluster.view.topology().cluster_version() < EXTENDED_SEARCH
+    {
+        return Err(UPGRADE_PENDING);
+    }
+    let dialect = cx.gateway.config.borrow().search_default_dialect().to_string();
+    let arguments = with_default_dialect(kind, arguments, &dialect);
     with_retries(cx, async || {
         let parse =
             |definition: &Definition| Request::parse(definition, kind, &arguments).map_err(failure);
@@ -96,7 +120,7 @@ async fn with_retries(
 async fn attempt(
     cx: &NodeCx<'_>,
     db: u16,
-    (id, definition, request): (u64, Arc<Definition>, Request),
+    (index, definition, request): (Identity, Arc<Definition>, Request),
     kind: Kind,
     arguments: &[&[u8]],
 ) -> Result<Collected> {
@@ -118,15 +142,21 @@ async fn attempt(
         },
         kind,
         db,
-        id,
+        index,
         colocation: topology.colocation().version,
         timeout: timeout_of(cx, &request, kind),
         result_bytes_max: cx.server.shard.output_bytes_max() / RESULT_COPIES / shards.len().max(1),
         statistics: None,
         request: HeldRequest::new(cx.server, request)?,
     };
+    let times = vec![Cell::new(Duration::ZERO); shards.len()];
     let ask_all = async |task: &Task| {
-        try_join_all(shards.iter().map(|shard| ask(cx, task, shard, arguments))).await
+        let started_at = Instant::now();
+        let answers = shards.iter().zip(&times).map(|(shard, time)| {
+            ask(cx, task, shard, arguments)
+                .inspect(move |_| time.update(|it| it + started_at.elapsed()))
+        });
+        try_join_all(answers).await
     };
     if shards.len() > 1 && task.request.parsed.needs_statistics() {
         let mut statistics = Statistics::default();
@@ -136,17 +166,15 @@ async fn attempt(
         task.statistics = Some(Arc::new(statistics));
     }
     let outputs = ask_all(&task).await?;
-    Ok(Collected { task, definition, outputs })
-}
-
-fn is_query(kind: Kind) -> bool {
-    matches!(kind, Kind::Search | Kind::Aggregate)
+    let times = shards.iter().zip(times).map(|(it, time)| (it.shard, time.get())).collect();
+    Ok(Collected { task, definition, outputs, times })
 }
 
 /// A shard has few workers, so a search gets no more time than a script.
 fn timeout_of(cx: &NodeCx<'_>, request: &Request, kind: Kind) -> Duration {
     let config = cx.gateway.config.borrow();
-    let default = is_query(kind).then(|| config.search_timeout());
+    let is_query = !matches!(kind, Kind::TagValues | Kind::Info | Kind::Keys);
+    let default = is_query.then(|| config.search_timeout());
     let limits = request.timeout_ms().map(Duration::from_millis).or(default).into_iter();
     let limits = limits.chain([config.script_time_limit(), UNLIMITED]);
     limits.filter(|limit| !limit.is_zero()).min().unwrap_or(UNLIMITED)

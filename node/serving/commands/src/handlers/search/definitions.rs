@@ -22,8 +22,18 @@ use crate::all_nodes::run_on_peers;
 use crate::declare::{NodeCommand, NodeCx, Requirement, Scope};
 use crate::server::Server;
 
-pub(super) const COMMANDS: &[NodeCommand] =
-    &[CREATE, ALTER, DROPINDEX, ALIASADD, ALIASUPDATE, ALIASDEL, LIST, DEFINITIONS, AWAIT];
+pub(crate) const COMMANDS: &[NodeCommand] = &[
+    CREATE,
+    ALTER,
+    DROPINDEX,
+    ALIASADD,
+    ALIASUPDATE,
+    ALIASDEL,
+    ALIASLIST,
+    LIST,
+    DEFINITIONS,
+    AWAIT,
+];
 
 const NOT_COMMITTED: CommandError = CommandError::fixed(
     "CLUSTERDOWN the indexes were not changed: the topology group has no reachable leader",
@@ -35,7 +45,7 @@ const ALIAS_TOO_LONG: CommandError = CommandError::fixed("ERR the alias is too l
 const ALIAS_BYTES_MAX: usize = 4096;
 
 /// The memory of an empty index on each node, per argument of its definition.
-const BYTES_PER_ARGUMENT: u64 = 256;
+pub(super) const BYTES_PER_ARGUMENT: u64 = 256;
 
 /// `FT.CREATE index [ON <HASH | JSON>] [option …] SCHEMA field [field …]`
 const CREATE: NodeCommand = NodeCommand::new(
@@ -110,6 +120,13 @@ const ALIASDEL: NodeCommand = NodeCommand::new(
     },
 );
 
+/// `FT.ALIASLIST index`
+const ALIASLIST: NodeCommand = NodeCommand::new(
+    Scope::Connection,
+    spec("ft.aliaslist", "Lists the aliases of a search index.").args(&[string("index")]),
+    list_aliases,
+);
+
 /// `FT._LIST`
 const LIST: NodeCommand = NodeCommand::new(
     Scope::Connection,
@@ -124,14 +141,14 @@ const DEFINITIONS: NodeCommand = NodeCommand::infallible(
     Scope::Connection,
     spec(
         "ft._definitions",
-        "Returns the database, the arguments and the aliases of the search indexes that the user may read.",
+        "Returns the database, the arguments, the aliases and the synonyms of the search indexes that the user may read.",
     )
     .categories(Categories::ADMIN.or(Categories::DANGEROUS))
     .args(&[])
     .traits(Traits::DASHBOARD_POLL)
     .redis_difference(
-        "Not in Redis. Each element is a database number, the arguments of `FT.CREATE` and a list \
-         of aliases, as this node knows them.",
+        "Not in Redis. Each element is a database number, the arguments of `FT.CREATE`, a list \
+         of aliases and the reply to `FT.SYNDUMP`, as this node knows them.",
     ),
     write_definitions,
 )
@@ -166,7 +183,7 @@ fn create(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
         if indexes.find(call.db, definition.name()).is_some() {
             return Err(failure(Error::IndexExists));
         }
-        let record = new_record(cx, call.db, &definition, Vec::new())?;
+        let record = new_record(cx, call.db, &definition, None)?;
         Ok(IndexChange { set: vec![record], ..IndexChange::default() })
     })
 }
@@ -177,7 +194,7 @@ fn alter(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outc
         let definition = cx.server.shard.index_definition(record).map_err(failure)?;
         let definition = definition.altered(&call.arguments()).map_err(failure)?;
         definition.check_cost().map_err(failure)?;
-        let record = new_record(cx, call.db, &definition, record.aliases.clone())?;
+        let record = new_record(cx, call.db, &definition, Some(record))?;
         Ok(IndexChange { set: vec![record], ..IndexChange::default() })
     })
 }
@@ -257,7 +274,7 @@ fn without_alias(cx: &NodeCx<'_>, call: &Call, indexes: &Indexes) -> Result<Opti
 }
 
 /// Looks up an index that the client may read.
-fn find<'a>(
+pub(super) fn find<'a>(
     cx: &NodeCx<'_>,
     call: &Call,
     indexes: &'a Indexes,
@@ -269,25 +286,29 @@ fn find<'a>(
     Ok(record)
 }
 
+/// It takes over the aliases and the synonyms of `previous`.
 fn new_record(
     cx: &NodeCx<'_>,
     db: u16,
     definition: &Definition,
-    aliases: Vec<ByteString>,
+    previous: Option<&IndexRecord>,
 ) -> Result<IndexRecord> {
     if cx.server.gateway.cluster.view.topology().cluster_version() < definition.min_version() {
         return Err(UPGRADE_PENDING);
     }
     let mut arguments: Vec<_> = definition.to_arguments().into_iter().map(ByteString).collect();
     let name = arguments.remove(0);
-    let record = IndexRecord { id: cx.server.entropy.next_u64(), db, name, arguments, aliases };
+    let (aliases, synonyms) =
+        previous.map(|it| (it.aliases.clone(), it.synonyms.clone())).unwrap_or_default();
+    let record =
+        IndexRecord { id: cx.server.entropy.next_u64(), db, name, arguments, aliases, synonyms };
     let decoded_bytes = record.arguments.len() as u64 * BYTES_PER_ARGUMENT;
     cx.server.shard.admit_topology_change(record.bytes(), decoded_bytes)?;
     Ok(record)
 }
 
 /// Completes a command by committing the result of `change`.
-fn edit(
+pub(super) fn edit(
     cx: &NodeCx<'_>,
     args: Args<'_>,
     change: impl Fn(&NodeCx<'_>, &Call, &Indexes) -> Result<IndexChange> + 'static,
@@ -372,17 +393,33 @@ fn list(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     })
 }
 
+fn list_aliases(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    defer(cx, args, async |cx, call| {
+        catch_up(cx).await?;
+        let (topology, name) = (cx.gateway.cluster.view.topology(), call.args().get(1));
+        let record = find(cx, &call, topology.indexes(), name)?;
+        if record.name.0 != name {
+            return Err(failure(Error::no_such_index(name)));
+        }
+        cx.reply(|reply| {
+            reply.set(record.aliases.len());
+            record.aliases.iter().for_each(|alias| reply.bulk(&alias.0));
+        })
+    })
+}
+
 fn write_definitions(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     let (topology, call) = (cx.gateway.cluster.view.topology(), Call::new(0, args.from(0)));
     let records = topology.indexes().records().iter();
     let records: Vec<_> = records.filter(|record| is_visible(cx, &call, record)).collect();
     reply.array(records.len());
-    for IndexRecord { db, name, arguments, aliases, .. } in records {
-        reply.array(3);
+    for IndexRecord { db, name, arguments, aliases, synonyms, .. } in records {
+        reply.array(4);
         reply.integer((*db).into());
         reply.array(1 + arguments.len());
         [name].into_iter().chain(arguments).for_each(|argument| reply.bulk(&argument.0));
         reply.array(aliases.len());
         aliases.iter().for_each(|alias| reply.bulk(&alias.0));
+        super::synonyms::write(synonyms, reply);
     }
 }

@@ -9,8 +9,10 @@
 
 mod coordinator;
 pub(crate) mod definitions;
-mod parts;
-mod queries;
+pub(super) mod parts;
+pub(super) mod profile;
+pub(super) mod queries;
+pub(super) mod synonyms;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,13 +24,11 @@ use quoris_gateway::{Outcome, node_error};
 use quoris_resp::{Span, encode_command};
 use quoris_search::Definition;
 use quoris_shard_api::parse_spans;
+use quoris_topology::IndexRecord;
 use quoris_types::version::SEARCH;
 use tokio::time::Instant;
 
-use crate::declare::{NodeCommand, NodeCx};
-
-pub(super) const FAMILIES: [&[NodeCommand]; 3] =
-    [definitions::COMMANDS, queries::COMMANDS, parts::COMMANDS];
+use crate::declare::NodeCx;
 
 const NO_PERMISSION: CommandError =
     CommandError::fixed("NOPERM User does not have the required permissions to query the index");
@@ -40,6 +40,19 @@ const fn spec(name: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Search, "1.0.0", summary)
         .flags(Flags::NOSCRIPT)
         .min_engine_version(SEARCH)
+}
+
+/// Nodes compare this to be sure that they mean the same index, and parse a query alike.
+#[derive(Clone, Copy)]
+struct Identity {
+    id: u64,
+    revision: u64,
+}
+
+impl Identity {
+    fn of(record: &IndexRecord) -> Self {
+        Identity { id: record.id, revision: record.revision() }
+    }
 }
 
 /// A client's command, kept while it waits for other nodes.
@@ -93,8 +106,8 @@ impl Call {
         name: &[u8],
         access: KeyAccess,
     ) -> Result<(u64, Arc<Definition>)> {
-        let (id, definition, ()) = self.resolve_with(cx, name, access, |_| Ok(())).await?;
-        Ok((id, definition))
+        let (identity, definition, ()) = self.resolve_with(cx, name, access, |_| Ok(())).await?;
+        Ok((identity.id, definition))
     }
 
     /// Like [`Call::resolve`], and also returns what `parse` makes of the definition. This node's
@@ -105,13 +118,13 @@ impl Call {
         name: &[u8],
         access: KeyAccess,
         parse: impl Fn(&Definition) -> Result<T>,
-    ) -> Result<(u64, Arc<Definition>, T)> {
+    ) -> Result<(Identity, Arc<Definition>, T)> {
         let find = || -> Result<_> {
             let topology = cx.gateway.cluster.view.topology();
             let record = topology.indexes().find(self.db, name);
             let record =
                 record.ok_or_else(|| failure(quoris_search::Error::no_such_index(name)))?;
-            Ok((record.id, cx.server.shard.index_definition(record).map_err(failure)?))
+            Ok((Identity::of(record), cx.server.shard.index_definition(record).map_err(failure)?))
         };
         if let Ok((id, definition)) = find()
             && self.is_permitted(cx, &definition, access)

@@ -14,11 +14,11 @@ use quoris_search::{Checkpoint, Context, Error, Kind, Part, Progress, Request, S
 use quoris_shard::{IndexError, IndexRead, IndexState, IndexView};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Call, failure};
+use super::{Call, Identity, failure};
 use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::server::Server;
 
-pub(super) const COMMANDS: &[NodeCommand] = &[SEARCH];
+pub(crate) const COMMANDS: &[NodeCommand] = &[SEARCH];
 
 /// A coordinator repeats its request after an error with this code.
 pub(super) const RETRY_CODE: &str = "TRYAGAIN";
@@ -36,7 +36,15 @@ const DOCUMENTS_UNKNOWN: CommandError = CommandError::fixed(
 
 /// The steps and kinds of requests, at the positions by which they are sent.
 const STEPS: [Step; 4] = [Step::Statistics, Step::Execute, Step::Delete, Step::Group];
-const KINDS: [Kind; 5] = [Kind::Search, Kind::Aggregate, Kind::TagValues, Kind::Info, Kind::Keys];
+const KINDS: [Kind; 7] = [
+    Kind::Search,
+    Kind::Aggregate,
+    Kind::TagValues,
+    Kind::Info,
+    Kind::Keys,
+    Kind::Hybrid,
+    Kind::Spellcheck,
+];
 
 /// `QUORIS.SEARCH step kind db index colocation timeout bytes slots statistics argument [argument …]`
 const SEARCH: NodeCommand = NodeCommand::new(
@@ -77,8 +85,7 @@ pub(super) struct Task {
     pub(super) step: Step,
     pub(super) kind: Kind,
     pub(super) db: u16,
-    /// The ID of the index's record, and thereby the version of its definition.
-    pub(super) id: u64,
+    pub(super) index: Identity,
     /// The version of the colocation rules, which decide the slot of a key.
     pub(super) colocation: u64,
     /// The limit on the execution, without the waits that precede it.
@@ -114,7 +121,7 @@ impl Task {
             STEPS.iter().take_while(|step| **step != self.step).count() as u64,
             KINDS.iter().take_while(|kind| **kind != self.kind).count() as u64,
             self.db.into(),
-            self.id,
+            self.index.revision,
             self.colocation,
             self.timeout.as_millis() as u64,
             self.result_bytes_max as u64,
@@ -135,7 +142,7 @@ impl Task {
         };
         let step = *STEPS.get(number(1)? as usize).ok_or(error::SYNTAX)?;
         let kind = *KINDS.get(number(2)? as usize).ok_or(error::SYNTAX)?;
-        let (db, id) = (number(3)? as u16, number(4)?);
+        let (db, revision) = (number(3)? as u16, number(4)?);
         let mut slots = SlotSet::default();
         for range in String::from_utf8_lossy(args.get(8)).split(' ') {
             slots.add_range(range).ok_or(error::SYNTAX)?;
@@ -143,15 +150,19 @@ impl Task {
         let statistics = (!args.get(9).is_empty()).then(|| Statistics::decode(args.get(9)));
         let topology = server.gateway.cluster.view.topology();
         // The coordinator may not know yet that the index was replaced, or that its alias has moved.
-        let record = topology.indexes().find(db, args.get(10)).filter(|record| record.id == id);
-        let definition = server.shard.index_definition(record.ok_or(UNAVAILABLE)?);
+        let record = topology
+            .indexes()
+            .find(db, args.get(10))
+            .filter(|it| it.revision() == revision)
+            .ok_or(UNAVAILABLE)?;
+        let definition = server.shard.index_definition(record);
         let arguments: Vec<_> = args.from(10).collect();
         let request = definition.and_then(|it| Request::parse(&it, kind, &arguments));
         let task = Task {
             step,
             kind,
             db,
-            id,
+            index: Identity::of(record),
             colocation: number(5)?,
             timeout: Duration::from_millis(number(6)?),
             result_bytes_max: (number(7)? as usize).min(server.shard.output_bytes_max() / 4),
@@ -163,14 +174,15 @@ impl Task {
 
     /// Runs it on this node, which must lead the shard that has `slots`.
     pub(super) async fn run(self, server: &Server, slots: SlotSet) -> Result<Vec<u8>> {
-        let (gateway, Task { step, db, id, colocation, .. }) = (Rc::clone(&server.gateway), &self);
+        let (gateway, Task { step, db, index, colocation, .. }) =
+            (Rc::clone(&server.gateway), &self);
         let (step, colocation) = (*step, *colocation);
         let start_by = Instant::now() + gateway.config.borrow().standalone_timeout();
         // A search that has waited for others must not be canceled just after it has started.
         let deadline = start_by + gateway.cluster.peers.timing().quorum_timeout() + self.timeout;
         let read = IndexRead {
             db: *db,
-            id: *id,
+            id: index.id,
             slots,
             has_all_keys: Box::new(move |slots| gateway.routing.has_all_keys(slots, colocation)),
             accepts_incomplete: self.kind == Kind::Info,

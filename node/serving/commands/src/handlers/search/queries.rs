@@ -8,6 +8,7 @@ use quoris_gateway::Outcome;
 use quoris_gateway::registry::Required;
 use quoris_resp::{Protocol, Reply, Writer};
 use quoris_search::{Checkpoint, CursorAccess, Error, Kind, Part, merge, merge_aggregation};
+use quoris_types::version::EXTENDED_SEARCH;
 use tokio::time::Instant;
 
 use super::coordinator::{Collected, collect};
@@ -18,13 +19,13 @@ use crate::declare::{NodeCommand, NodeCx, Scope};
 use crate::server::Server;
 use crate::subcommands;
 
-pub(super) const COMMANDS: &[NodeCommand] =
-    &[SEARCH, AGGREGATE, INFO, TAGVALS, CURSOR, CURSOR_OF_PEER];
+pub(crate) const COMMANDS: &[NodeCommand] =
+    &[SEARCH, AGGREGATE, HYBRID, SPELLCHECK, INFO, TAGVALS, CURSOR, CURSOR_OF_PEER];
 
 const COMPLETE_OR_FAILS: &str = "The result has every acknowledged write, or the command fails. A \
      timeout is an error, never a partial result. Ties are ordered by key.";
 
-const fn read_spec(name: &'static str, summary: &'static str) -> Spec {
+pub(super) const fn read_spec(name: &'static str, summary: &'static str) -> Spec {
     spec(name, summary).categories(Categories::READ)
 }
 
@@ -45,7 +46,38 @@ const AGGREGATE: NodeCommand = NodeCommand::new(
         .args(&[string("index"), string("query"), string("step").optional().multiple()])
         .complexity("O(N*log(N)) where N is the number of matching documents.")
         .redis_difference(COMPLETE_OR_FAILS),
-    aggregate,
+    |cx, args, _| query(cx, args, Kind::Aggregate),
+);
+
+/// `FT.HYBRID index SEARCH query [option …] VSIM @field $vector [option …]`
+const HYBRID: NodeCommand = NodeCommand::new(
+    Scope::Special,
+    read_spec(
+        "ft.hybrid",
+        "Fuses the best matches of a query with the nearest neighbors of a vector.",
+    )
+    .min_engine_version(EXTENDED_SEARCH)
+    .args(&[
+        string("index"),
+        string("query").after("SEARCH"),
+        string("search-option").optional().multiple(),
+        string("field").after("VSIM"),
+        string("vector"),
+        string("option").optional().multiple(),
+    ])
+    .complexity("O(N) where N is the number of matching documents.")
+    .redis_difference(COMPLETE_OR_FAILS),
+    |cx, args, _| query(cx, args, Kind::Hybrid),
+);
+
+/// `FT.SPELLCHECK index query [option …]`
+const SPELLCHECK: NodeCommand = NodeCommand::new(
+    Scope::Special,
+    read_spec("ft.spellcheck", "Proposes indexed words for those of a query that no document has.")
+        .min_engine_version(EXTENDED_SEARCH)
+        .args(&[string("index"), string("query"), string("option").optional().multiple()])
+        .complexity("O(N) where N is the number of similar words."),
+    |cx, args, _| query(cx, args, Kind::Spellcheck),
 );
 
 /// `FT.INFO index`
@@ -112,14 +144,40 @@ const CURSOR_OF_PEER: NodeCommand = NodeCommand::new(
 
 fn query(cx: &NodeCx<'_>, args: Args<'_>, kind: Kind) -> Result<Outcome> {
     defer(cx, args, async move |cx, call| {
-        let Collected { task, definition, outputs } = collect(cx, &call, kind).await?;
-        let request = Arc::clone(&task.request.parsed);
-        let write = move |parts, out: &mut Writer<'_>, _: Checkpoint<'_>| {
-            merge(&request, &definition, parts).map(|reply| reply.write(out))
-        };
-        let (output, ()) = combine(cx, &task, outputs, write).await?;
+        let started_at = Instant::now();
+        let mut collected = collect(cx, &call, kind, call.arguments()).await?;
+        let output = write_result(cx, &mut collected, started_at).await?;
         cx.reply(|reply| reply.raw(&output))
     })
+}
+
+/// Takes the outputs of the shards, and returns the reply.
+pub(super) async fn write_result(
+    cx: &NodeCx<'_>,
+    collected: &mut Collected,
+    started_at: Instant,
+) -> Result<Vec<u8>> {
+    let Collected { task, definition, outputs, .. } = collected;
+    let (request, definition) = (Arc::clone(&task.request.parsed), Arc::clone(definition));
+    let (kind, elapsed, bytes_max) =
+        (task.kind, started_at.elapsed(), cx.server.shard.output_bytes_max() / 2);
+    let write = move |parts, out: &mut Writer<'_>, checkpoint: Checkpoint<'_>| {
+        if !matches!(kind, Kind::Aggregate | Kind::Hybrid) {
+            return merge(&request, &definition, parts).map(|reply| reply.write(out)).and(Ok(None));
+        }
+        let mut result = merge_aggregation(&request, parts, checkpoint, bytes_max)?;
+        result.elapsed = elapsed;
+        Ok(result.write_unless_cursor(out))
+    };
+    let (mut output, with_cursor) = combine(cx, task, std::mem::take(outputs), write).await?;
+    if let Some(result) = with_cursor {
+        let (search, user) = (&cx.server.search, &cx.session.auth.user_name());
+        let access =
+            CursorAccess { user, index: &task.index.id.to_be_bytes(), now_ms: search.now_ms() };
+        let writer = &mut Writer::new(&mut output, cx.session.options.protocol.get());
+        search.cursors.borrow_mut().reply(result, access, bytes_max, writer).map_err(failure)?;
+    }
+    Ok(output)
 }
 
 /// Decodes the outputs of the shards, and passes them to `write`. Returns what that has written.
@@ -148,30 +206,6 @@ async fn combine<T: Send + 'static>(
     let start_by = Instant::now() + cx.gateway.config.borrow().standalone_timeout();
     let result = cx.server.shard.search_workers().search(start_by, task.timeout, job).await;
     result.ok_or(OVERLOADED)?.map_err(failure)
-}
-
-fn aggregate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
-    defer(cx, args, async |cx, call| {
-        let Collected { task, outputs, .. } = collect(cx, &call, Kind::Aggregate).await?;
-        let (search, request) = (&cx.server.search, Arc::clone(&task.request.parsed));
-        let bytes_max = cx.server.shard.output_bytes_max() / 2;
-        let write = move |parts, out: &mut Writer<'_>, checkpoint: Checkpoint<'_>| {
-            merge_aggregation(&request, parts, checkpoint, bytes_max)
-                .map(|it| it.write_unless_cursor(out))
-        };
-        let (mut output, with_cursor) = combine(cx, &task, outputs, write).await?;
-        if let Some(result) = with_cursor {
-            let (user, index) = (&cx.session.auth.user_name(), &task.id.to_be_bytes());
-            let access = CursorAccess { user, index, now_ms: search.now_ms() };
-            let writer = &mut Writer::new(&mut output, cx.session.options.protocol.get());
-            search
-                .cursors
-                .borrow_mut()
-                .reply(result, access, bytes_max, writer)
-                .map_err(failure)?;
-        }
-        cx.reply(|reply| reply.raw(&output))
-    })
 }
 
 /// A client can reach another node than the one that has its cursor, so all are asked if needed.
