@@ -38,6 +38,11 @@ impl<'a> Definition<'a> {
             let name = rest.split_off_first()?;
             let mut values = match &name[..] {
                 b"SCHEMA" => break,
+                // Redis's `FT.INFO` does not report it.
+                b"TEMPORARY" => {
+                    rest.split_off_first()?;
+                    continue;
+                }
                 b"PREFIX" | b"STOPWORDS" => take_list(&mut rest)?.to_vec(),
                 b"SCORE" => vec![number(rest.split_off_first()?)?],
                 _ if is_one_of(name, &VALUED_OPTIONS) => vec![rest.split_off_first()?.clone()],
@@ -101,6 +106,8 @@ impl<'a> Field<'a> {
         while let Some(option) = rest.first() {
             let values = match (&kind[..], &option[..]) {
                 (b"TEXT", b"WEIGHT") => vec![number(rest.get(1)?)?],
+                // Elsewhere, it is the name of the next field.
+                (b"TEXT", b"IGNOREACCENTS") if rest.get(1)? == b"WEIGHT" => Vec::new(),
                 (b"TAG", b"SEPARATOR") => vec![rest.get(1)?.clone()],
                 (b"GEOSHAPE", b"FLAT" | b"SPHERICAL") => Vec::new(),
                 _ if is_one_of(option, &FLAGS) => Vec::new(),
@@ -152,6 +159,9 @@ mod tests {
         for (wanted, expected) in [
             (canonical.to_owned(), Some("")),
             (format!("{canonical} p AS q NUMERIC SORTABLE"), Some("p AS q NUMERIC SORTABLE")),
+            (canonical.replace("SCHEMA", "TEMPORARY 60 SCHEMA"), Some("")),
+            (canonical.replace(" v ", " IGNOREACCENTS GEO v "), Some("IGNOREACCENTS GEO")),
+            (canonical.replace("WEIGHT", "IGNOREACCENTS WEIGHT"), None),
             (canonical.replace("english", "german"), None),
             (canonical.replace("a:", "c:"), None),
             (canonical.replace("WEIGHT 1", "WEIGHT 2"), None),

@@ -11,10 +11,9 @@ use crate::connect::ReplyExt as _;
 /// The options that Redis's reply can lack although the index has them.
 pub const UNREPORTED: &str = "PHONETIC, TEMPORARY, SKIPINITIALSCAN, EF_RUNTIME and EPSILON";
 
-/// The options of a field that have no value.
-pub const FLAGS: [&str; 9] = [
+/// The options of a field that have no value in Redis.
+pub const FLAGS: [&str; 8] = [
     "CASESENSITIVE",
-    "IGNOREACCENTS",
     "INDEXEMPTY",
     "INDEXMISSING",
     "NOINDEX",
@@ -52,6 +51,7 @@ pub fn to_arguments(info: &Reply) -> Result<Arguments, InfoError> {
             "default_score" => "SCORE",
             "score_field" => "SCORE_FIELD",
             "payload_field" => "PAYLOAD_FIELD",
+            "temporary" => "TEMPORARY",
             _ => return Err(InfoError::Unknown(name)),
         };
         out.extend([option.into(), bytes(value)]);
@@ -75,6 +75,10 @@ fn push_field(out: &mut Arguments, field: &Reply) -> Result<(), InfoError> {
         let name = name.text().unwrap_or_default().to_ascii_uppercase();
         if FLAGS.contains(&name.as_str()) {
             flags.push(name.into_bytes());
+            continue;
+        } else if name == "IGNOREACCENTS" {
+            // Only before `WEIGHT` can it not be taken for the name of a field.
+            options.insert(0, name.into_bytes());
             continue;
         }
         let Some(value) = items.next().map(bytes) else { return Err(InfoError::Unknown(name)) };
@@ -146,7 +150,7 @@ mod tests {
             "index_definition", [
                 "key_type", "HASH", "prefixes", ["a:", "b:"], "filter", "@n>1",
                 "default_language", "german", "language_field", "l", "default_score", "0.5",
-                "score_field", "s", "payload_field", "p", "indexes_all", "false"
+                "score_field", "s", "payload_field", "p", "indexes_all", "false", "temporary", 60
             ],
             "attributes", [["identifier", "type", "attribute", "n", "type", "NUMERIC"]],
             "num_docs", 3,
@@ -155,7 +159,7 @@ mod tests {
         assert_eq!(
             to_text(&info),
             "ON HASH PREFIX 2 a: b: FILTER @n>1 LANGUAGE german LANGUAGE_FIELD l SCORE 0.5 \
-             SCORE_FIELD s PAYLOAD_FIELD p NOFREQS STOPWORDS 0 SCHEMA type AS n NUMERIC"
+             SCORE_FIELD s PAYLOAD_FIELD p TEMPORARY 60 NOFREQS STOPWORDS 0 SCHEMA type AS n NUMERIC"
         );
     }
 
@@ -164,6 +168,7 @@ mod tests {
         #[rustfmt::skip]
         let cases = [
             (json!(["TEXT", "WEIGHT", "2", "SORTABLE", "NOSTEM"]), "TEXT WEIGHT 2 SORTABLE NOSTEM"),
+            (json!(["TEXT", "WEIGHT", "1", "IGNOREACCENTS"]), "TEXT IGNOREACCENTS WEIGHT 1"),
             (json!(["TAG", "SEPARATOR", ";", "CASESENSITIVE"]), "TAG SEPARATOR ; CASESENSITIVE"),
             (json!(["TAG", "SEPARATOR", "", "INDEXEMPTY"]), "TAG INDEXEMPTY"),
             (json!(["GEOSHAPE", "coord_system", "FLAT"]), "GEOSHAPE FLAT"),

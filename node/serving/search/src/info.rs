@@ -237,6 +237,8 @@ fn describe(definition: &Definition) -> Item<'_> {
         entries.push(("default_language".into(), text(definition.language.name())));
     }
     entries.push(("default_score".into(), Item::Number(definition.score)));
+    let idle_limit = definition.idle_limit();
+    entries.extend(idle_limit.map(|limit| ("temporary".into(), Item::Integer(limit.as_secs()))));
     let special = definition.special_fields();
     entries.extend(
         special.map(|(option, it)| (option.to_ascii_lowercase(), Item::Text(&it.identifier))),

@@ -60,6 +60,19 @@ const FLAGS: &[(&str, Flag, &[&str])] = &[
     ("INDEXMISSING", Flag::IndexMissing, &["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR"]),
 ];
 
+/// The options that a schema is parsed with. Nothing marks the end of a field, so a new option takes
+/// a word that stored definitions may use as the identifier of the next field.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Grammar {
+    /// Without the [`ADDED_FLAGS`].
+    Original,
+    Extended,
+}
+
+/// The flags whose names an earlier release has accepted as identifiers in the same place. All are
+/// for text fields, and are stored before `WEIGHT`, where the original grammar rejects them.
+const ADDED_FLAGS: &[&str] = &["IGNOREACCENTS"];
+
 impl FieldKind {
     pub fn name(&self) -> &'static str {
         match self {
@@ -77,6 +90,7 @@ impl Field {
     pub(super) fn parse(
         key_type: KeyType,
         identifier: &[u8],
+        grammar: Grammar,
         arguments: &mut Arguments<'_>,
     ) -> Result<Self> {
         let source = Source::parse(key_type, identifier)?;
@@ -95,7 +109,7 @@ impl Field {
             None => return Err(invalid!("Field `{}` does not have a type", excerpt(name))),
         };
         let mut field = Field { source, name: name.to_vec(), kind, flags: 0 };
-        while field.parse_option(arguments)? {}
+        while field.parse_option(grammar, arguments)? {}
 
         let keeps_case = key_type == KeyType::Json
             || field.has(Flag::CaseSensitive)
@@ -113,9 +127,10 @@ impl Field {
     }
 
     /// Returns false if the next argument is not an option of this field.
-    fn parse_option(&mut self, arguments: &mut Arguments<'_>) -> Result<bool> {
+    fn parse_option(&mut self, grammar: Grammar, arguments: &mut Arguments<'_>) -> Result<bool> {
         let type_name = self.kind.name();
-        let mut flags = FLAGS.iter().filter(|row| row.2.contains(&type_name));
+        let is_known = |name| grammar == Grammar::Extended || !ADDED_FLAGS.contains(&name);
+        let mut flags = FLAGS.iter().filter(|row| row.2.contains(&type_name) && is_known(row.0));
         if let Some((_, flag, _)) = flags.find(|row| arguments.accept(row.0)) {
             self.flags |= 1 << *flag as u8;
             return Ok(true);
@@ -170,6 +185,9 @@ impl Field {
             out.extend(["AS".into(), self.name.clone()]);
         }
         out.push(self.kind.name().into());
+        let (added, mut flags): (Vec<_>, Vec<_>) =
+            self.flag_names().partition(|flag| ADDED_FLAGS.contains(flag));
+        out.extend(added.into_iter().map(Vec::from));
         match &self.kind {
             FieldKind::Text { weight } => {
                 out.extend(["WEIGHT".into(), format_double(*weight).into()])
@@ -181,7 +199,6 @@ impl Field {
             _ => {}
         }
         // Redis accepts these flags only after the others.
-        let mut flags: Vec<_> = self.flag_names().collect();
         flags.sort_by_key(|flag| ["SORTABLE", "UNF", "NOINDEX"].contains(flag));
         out.extend(flags.into_iter().map(Vec::from));
     }

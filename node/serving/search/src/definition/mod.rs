@@ -5,16 +5,19 @@
 mod field;
 mod synonyms;
 
+use std::time::Duration;
+
 use quoris_engine::DocumentRef;
 use quoris_engine::meter::DOCUMENT_STEPS;
 use quoris_resp::{excerpt, format_double};
 use quoris_types::version;
 
+use self::field::Grammar;
 pub(crate) use self::field::{Field, FieldKind, Flag};
 pub use self::synonyms::Synonyms;
 use crate::aggregate::IndexFilter;
 use crate::arguments::{Arguments, name_of};
-use crate::error::{Error, Result, invalid};
+use crate::error::{Result, invalid};
 use crate::text::{Language, STOP_WORDS, fold_word, without_accents};
 use crate::value::{DocumentMeter, Source, check_name};
 use crate::vector::VectorSchema;
@@ -46,6 +49,7 @@ impl KeyType {
 pub struct Definition {
     name: Vec<u8>,
     prefixes: Vec<Vec<u8>>,
+    idle_limit: Option<Duration>,
     pub(crate) key_type: KeyType,
     pub(crate) filter: Option<IndexFilter>,
     pub(crate) language: Language,
@@ -74,6 +78,7 @@ impl Definition {
         let mut definition = Definition {
             name: name.to_vec(),
             prefixes: Vec::new(),
+            idle_limit: None,
             key_type: KeyType::Hash,
             filter: None,
             language: Language::english(),
@@ -125,12 +130,19 @@ impl Definition {
                     self.stop_words = Some(words);
                 }
                 "FILTER" => filter = Some(arguments.value(&option)?),
-                // Every index is built in the background, and has a list of all its documents.
-                "ASYNC" => {}
+                // Every index is built from all keys, in the background, and lists its documents.
+                "ASYNC" | "SKIPINITIALSCAN" => {}
                 "INDEXALL" => arguments.choice(&option, &[("ENABLE", ()), ("DISABLE", ())])?,
-                "TEMPORARY" | "SKIPINITIALSCAN" => {
-                    return Err(Error::unsupported(&option));
-                }
+                "TEMPORARY" => match u32::try_from(arguments.integer(&option)?) {
+                    Ok(seconds @ 1..) => {
+                        self.idle_limit = Some(Duration::from_secs(seconds.into()))
+                    }
+                    _ => {
+                        return Err(invalid!(
+                            "Bad arguments for TEMPORARY: Value is outside acceptable bounds"
+                        ));
+                    }
+                },
                 _ => match STORAGE_OPTIONS.iter().find(|name| **name == option) {
                     Some(name) if self.storage_options.contains(name) => {}
                     Some(name) => self.storage_options.push(name),
@@ -146,12 +158,27 @@ impl Definition {
         Ok(filter)
     }
 
-    fn parse_fields(&mut self, mut arguments: Arguments<'_>) -> Result {
+    /// A schema that is valid in the original grammar keeps that meaning. If it is valid in neither,
+    /// the error is that of the grammar which gets further.
+    fn parse_fields(&mut self, arguments: Arguments<'_>) -> Result {
         if arguments.is_empty() {
             return Err(invalid!("Fields arguments are missing"));
         }
+        let (existing, mut errors) = (self.fields.len(), Vec::new());
+        for grammar in [Grammar::Original, Grammar::Extended] {
+            let mut rest = arguments;
+            let Err(error) = self.add_fields(grammar, &mut rest) else { return Ok(()) };
+            errors.push((std::iter::from_fn(|| rest.next()).count(), error));
+            self.fields.truncate(existing);
+        }
+        Err(errors.into_iter().min_by_key(|(unparsed, _)| *unparsed).expect("both have failed").1)
+    }
+
+    /// After an error, `rest` starts with the invalid field.
+    fn add_fields(&mut self, grammar: Grammar, rest: &mut Arguments<'_>) -> Result {
+        let mut arguments = *rest;
         while let Some(identifier) = arguments.next() {
-            let field = Field::parse(self.key_type, identifier, &mut arguments)?;
+            let field = Field::parse(self.key_type, identifier, grammar, &mut arguments)?;
             if self.field(&field.name).is_some() {
                 return Err(invalid!("Duplicate field in schema - {}", excerpt(&field.name)));
             }
@@ -159,6 +186,7 @@ impl Definition {
                 return Err(invalid!("Schema is limited to {FIELDS_MAX} fields"));
             }
             self.fields.push(field);
+            *rest = arguments;
         }
         Ok(())
     }
@@ -178,9 +206,7 @@ impl Definition {
         let arguments = bounded(arguments)?;
         let mut arguments = Arguments::new(&arguments);
         arguments.value("FT.ALTER")?;
-        if arguments.accept("SKIPINITIALSCAN") {
-            return Err(Error::unsupported("SKIPINITIALSCAN"));
-        }
+        arguments.accept("SKIPINITIALSCAN");
         if !arguments.accept("SCHEMA") {
             return Err(invalid!("ALTER must be followed by SCHEMA"));
         }
@@ -220,6 +246,9 @@ impl Definition {
         for (option, source) in self.special_fields() {
             out.extend([option.into(), source.identifier.clone()]);
         }
+        if let Some(limit) = self.idle_limit {
+            out.extend(["TEMPORARY".into(), limit.as_secs().to_string().into()]);
+        }
         out.extend(self.storage_options.iter().map(|option| Vec::from(*option)));
         if let Some(words) = &self.stop_words {
             out.extend(["STOPWORDS".into(), words.len().to_string().into()]);
@@ -237,6 +266,11 @@ impl Definition {
     /// The prefixes of the covered keys. There is at least one, which may be empty.
     pub fn prefixes(&self) -> &[Vec<u8>] {
         &self.prefixes
+    }
+
+    /// The time without use after which a `TEMPORARY` index is dropped.
+    pub fn idle_limit(&self) -> Option<Duration> {
+        self.idle_limit
     }
 
     /// Whether a covered key has the indexed type, and passes the `FILTER`.
@@ -282,7 +316,8 @@ impl Definition {
 
     /// The cluster version from which every node can parse [`Definition::to_arguments`].
     pub fn min_version(&self) -> u32 {
-        let is_extended = self.fields.iter().any(|field| field.has(Flag::IgnoreAccents))
+        let is_extended = self.idle_limit.is_some()
+            || self.fields.iter().any(|field| field.has(Flag::IgnoreAccents))
             || self.vector_fields().any(|(_, schema)| schema.vamana.is_some());
         if is_extended { version::EXTENDED_SEARCH } else { self.language.min_version() }
     }

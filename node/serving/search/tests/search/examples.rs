@@ -1,5 +1,7 @@
 //! Documented behavior, as scripts.
 
+use std::time::Duration;
+
 use quoris_resp::{Protocol, Reply};
 use quoris_search::{Context, Definition, Error, Interrupted, Kind, Request};
 use quoris_types::{SlotSet, version};
@@ -440,7 +442,9 @@ fn definitions() {
         ("i SCHEMA a TEXT a TAG", "Duplicate field in schema - a"),
         ("i SCHEMA a BLOB", "Invalid field type for field `a`"),
         ("i INDEXALL SCHEMA a TAG", "Bad arguments for INDEXALL"),
-        ("i TEMPORARY 5 SCHEMA a TAG", "TEMPORARY is not supported"),
+        ("i TEMPORARY SCHEMA a TAG", "Bad arguments for TEMPORARY"),
+        ("i TEMPORARY 0 SCHEMA a TAG", "outside acceptable bounds"),
+        ("i TEMPORARY 4294967296 SCHEMA a TAG", "outside acceptable bounds"),
         ("i ON JSON SCHEMA $[ TAG", "Invalid JSONPath '$['"),
         ("i SCHEMA v VECTOR FLAT 2 DIM 0", "outside acceptable bounds"),
         ("i SCHEMA v VECTOR FLAT 2 DIM 2", "without specifying TYPE"),
@@ -448,12 +452,50 @@ fn definitions() {
         assert!(parse(line).unwrap_err().contains(error), "{line}");
     }
     let definition = parse("i PREFIX 2 a: b: SCHEMA t TEXT").unwrap();
-    let tuned = parse("i ASYNC INDEXALL ENABLE PREFIX 2 a: b: SCHEMA t TEXT");
+    let tuned = parse("i ASYNC SKIPINITIALSCAN INDEXALL ENABLE PREFIX 2 a: b: SCHEMA t TEXT");
     assert_eq!(tuned.as_ref(), Ok(&definition));
     assert!(parse("i LANGUAGE Tagalog SCHEMA t TEXT").unwrap().min_version() > version::SEARCH);
     assert_eq!(definition.min_version(), version::SEARCH);
     assert!(definition.covers(b"b:1") && !definition.covers(b"c:1"));
     assert!(definition.altered(&words("i SCHEMA ADD SORTABLE TAG")).is_err());
-    let altered = definition.altered(&words("i SCHEMA ADD g AS h TAG")).unwrap();
+    let altered = definition.altered(&words("i SKIPINITIALSCAN SCHEMA ADD g AS h TAG")).unwrap();
     assert_eq!(Ok(altered), parse("i PREFIX 2 a: b: SCHEMA t TEXT g AS h TAG"));
+    assert_eq!(definition.idle_limit(), None);
+    let temporary = parse("i TEMPORARY 90 SCHEMA t TEXT").unwrap();
+    let temporary = temporary.altered(&words("i SCHEMA ADD g TAG")).unwrap();
+    assert_eq!(temporary.idle_limit(), Some(Duration::from_secs(90)));
+    assert_eq!(temporary.min_version(), version::EXTENDED_SEARCH);
+}
+
+#[test]
+fn new_options_do_not_take_the_names_of_fields() {
+    let parse = |schema: &str| Definition::parse(&words(&format!("i SCHEMA {schema}")));
+    let stored = |schema: &str| {
+        let definition = parse(schema).unwrap();
+        assert_eq!(Definition::parse(&definition.to_arguments()).as_ref(), Ok(&definition));
+        let text = String::from_utf8(definition.to_arguments().join(&b' ')).unwrap();
+        (text.split_once("SCHEMA ").unwrap().1.to_owned(), definition.min_version())
+    };
+    // These are as 0.1.0-rc.3 has stored them.
+    for name in ["IGNOREACCENTS", "ignoreaccents", "GEOSHAPE", "FLAT", "TEMPORARY"] {
+        for rest in [
+            "TAG SEPARATOR ,",
+            "AS text TEXT WEIGHT 1",
+            "NUMERIC GEO GEO",
+            "TEXT WEIGHT 2 text TEXT WEIGHT 1",
+            "VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2",
+        ] {
+            let schema = format!("t TEXT WEIGHT 1 {name} {rest}");
+            assert_eq!(stored(&schema), (schema.clone(), version::SEARCH));
+            let error = parse(&format!("{schema} last")).unwrap_err();
+            assert_eq!(error.to_string(), "Field `last` does not have a type");
+        }
+    }
+    for (schema, expected) in [
+        ("t TEXT NOSTEM IGNOREACCENTS", "t TEXT IGNOREACCENTS WEIGHT 1 NOSTEM"),
+        ("t TEXT IGNOREACCENTS text TEXT", "t TEXT IGNOREACCENTS WEIGHT 1 text TEXT WEIGHT 1"),
+        ("t TEXT IGNOREACCENTS as GEO", "t TEXT IGNOREACCENTS WEIGHT 1 as GEO"),
+    ] {
+        assert_eq!(stored(schema), (expected.to_owned(), version::EXTENDED_SEARCH));
+    }
 }
