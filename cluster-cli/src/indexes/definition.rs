@@ -108,8 +108,13 @@ impl<'a> Field<'a> {
                 (b"TEXT", b"WEIGHT") => vec![number(rest.get(1)?)?],
                 // Elsewhere, it is the name of the next field.
                 (b"TEXT", b"IGNOREACCENTS") if rest.get(1)? == b"WEIGHT" => Vec::new(),
+                // Redis's `FT.INFO` does not report it.
+                (b"TEXT", b"PHONETIC") => {
+                    rest.split_off(..2)?;
+                    continue;
+                }
                 (b"TAG", b"SEPARATOR") => vec![rest.get(1)?.clone()],
-                (b"GEOSHAPE", b"FLAT" | b"SPHERICAL") => Vec::new(),
+                (b"GEOSHAPE", b"FLAT" | b"SPHERICAL") if options.is_empty() => Vec::new(),
                 _ if is_one_of(option, &FLAGS) => Vec::new(),
                 _ => break,
             };
@@ -162,6 +167,8 @@ mod tests {
             (canonical.replace("SCHEMA", "TEMPORARY 60 SCHEMA"), Some("")),
             (canonical.replace(" v ", " IGNOREACCENTS GEO v "), Some("IGNOREACCENTS GEO")),
             (canonical.replace("WEIGHT", "IGNOREACCENTS WEIGHT"), None),
+            (canonical.replace("NOSTEM", "PHONETIC dm:en NOSTEM"), Some("")),
+            (format!("{canonical} s GEOSHAPE FLAT FLAT GEO"), Some("s GEOSHAPE FLAT FLAT GEO")),
             (canonical.replace("english", "german"), None),
             (canonical.replace("a:", "c:"), None),
             (canonical.replace("WEIGHT 1", "WEIGHT 2"), None),

@@ -88,7 +88,7 @@ fn push_field(out: &mut Arguments, field: &Reply) -> Result<(), InfoError> {
             "SEPARATOR" if value.is_empty() => {}
             "COORD_SYSTEM" => options.push(value),
             "DATA_TYPE" => options.extend(["TYPE".into(), value]),
-            _ if is_vector || name == "WEIGHT" || name == "SEPARATOR" => {
+            _ if is_vector || ["WEIGHT", "SEPARATOR", "PHONETIC"].contains(&name.as_str()) => {
                 options.extend([name.into_bytes(), value]);
             }
             _ => return Err(InfoError::Unknown(name)),
@@ -169,6 +169,7 @@ mod tests {
         let cases = [
             (json!(["TEXT", "WEIGHT", "2", "SORTABLE", "NOSTEM"]), "TEXT WEIGHT 2 SORTABLE NOSTEM"),
             (json!(["TEXT", "WEIGHT", "1", "IGNOREACCENTS"]), "TEXT IGNOREACCENTS WEIGHT 1"),
+            (json!(["TEXT", "WEIGHT", "1", "PHONETIC", "dm:fr"]), "TEXT WEIGHT 1 PHONETIC dm:fr"),
             (json!(["TAG", "SEPARATOR", ";", "CASESENSITIVE"]), "TAG SEPARATOR ; CASESENSITIVE"),
             (json!(["TAG", "SEPARATOR", "", "INDEXEMPTY"]), "TAG INDEXEMPTY"),
             (json!(["GEOSHAPE", "coord_system", "FLAT"]), "GEOSHAPE FLAT"),

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use quoris_resp::Writer;
 use quoris_types::SlotSet;
 
+use crate::arguments::name_of;
 use crate::codec::{Decoder, Encoder};
 use crate::definition::{Definition, Field, FieldKind};
 use crate::error::Result;
 use crate::index::Index;
 use crate::segment::Segment;
+use crate::shape::SYSTEMS;
 use crate::text::Language;
 use crate::work::Work;
 
@@ -261,6 +263,7 @@ fn attribute(field: &Field) -> Item<'_> {
         FieldKind::Text { weight } => add("WEIGHT", Item::Number(*weight)),
         FieldKind::Tag { separator } => add("SEPARATOR", Item::Text(separator.as_slice())),
         FieldKind::Numeric | FieldKind::Geo => {}
+        FieldKind::Shape(system) => add("coord_system", text(name_of(SYSTEMS, *system))),
         FieldKind::Vector(schema) => {
             add("algorithm", text(schema.algorithm_name()));
             add("data_type", text(schema.element_name()));
@@ -273,6 +276,7 @@ fn attribute(field: &Field) -> Item<'_> {
             schema.compression().into_iter().for_each(|name| add("compression", text(name)));
         }
     }
+    field.phonetic.into_iter().for_each(|matcher| add("PHONETIC", text(matcher)));
     Item::Attribute(entries, field.flag_names().collect())
 }
 

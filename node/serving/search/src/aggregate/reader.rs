@@ -61,7 +61,7 @@ impl<'a> Origin<'a> {
         };
         let fields = definition.fields.iter().zip(columns);
         let mut fields = fields.filter(|(field, _)| field.source.identifier == source.identifier);
-        let origin = fields.find_map(|(field, Columns { numbers, fingerprints })| {
+        let origin = fields.find_map(|(field, Columns { numbers, fingerprints, .. })| {
             if let (FieldKind::Numeric, Conversion::Number) = (&field.kind, conversion) {
                 return Some(Origin::Numbers {
                     column: numbers.as_deref()?,

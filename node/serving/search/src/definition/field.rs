@@ -3,13 +3,16 @@
 use quoris_resp::{excerpt, format_double};
 
 use super::KeyType;
-use crate::arguments::Arguments;
-use crate::error::{Error, Result, invalid};
+use crate::arguments::{Arguments, name_of};
+use crate::error::{Result, invalid};
+use crate::shape::{SYSTEMS, System};
 use crate::value::{Source, check_name};
 use crate::vector::VectorSchema;
 
 /// Keeps weighted lengths far from overflow.
 const WEIGHT_MAX: f64 = 1e6;
+/// They all select the same [algorithm](crate::phonetic).
+const PHONETIC_MATCHERS: &[&str] = &["dm:en", "dm:fr", "dm:pt", "dm:es"];
 
 #[derive(Clone, Debug)]
 pub(crate) struct Field {
@@ -17,6 +20,8 @@ pub(crate) struct Field {
     /// The name in queries.
     pub name: Vec<u8>,
     pub kind: FieldKind,
+    /// The matcher of a text field with `PHONETIC`.
+    pub phonetic: Option<&'static str>,
     /// One bit for each [`Flag`].
     flags: u16,
 }
@@ -27,6 +32,7 @@ pub(crate) enum FieldKind {
     Tag { separator: Option<u8> },
     Numeric,
     Geo,
+    Shape(System),
     Vector(VectorSchema),
 }
 
@@ -50,14 +56,14 @@ pub(crate) enum Flag {
 /// The flags in the order of `FT.INFO`, each with the types that accept it.
 const FLAGS: &[(&str, Flag, &[&str])] = &[
     ("CASESENSITIVE", Flag::CaseSensitive, &["TAG"]),
-    ("SORTABLE", Flag::Sortable, &["TEXT", "TAG", "NUMERIC", "GEO"]),
-    ("UNF", Flag::Unnormalized, &["TEXT", "TAG", "NUMERIC", "GEO"]),
+    ("SORTABLE", Flag::Sortable, &["TEXT", "TAG", "NUMERIC", "GEO", "GEOSHAPE"]),
+    ("UNF", Flag::Unnormalized, &["TEXT", "TAG", "NUMERIC", "GEO", "GEOSHAPE"]),
     ("NOSTEM", Flag::NoStem, &["TEXT"]),
     ("IGNOREACCENTS", Flag::IgnoreAccents, &["TEXT"]),
-    ("NOINDEX", Flag::NoIndex, &["TEXT", "TAG", "NUMERIC", "GEO"]),
+    ("NOINDEX", Flag::NoIndex, &["TEXT", "TAG", "NUMERIC", "GEO", "GEOSHAPE"]),
     ("WITHSUFFIXTRIE", Flag::WithSuffixTrie, &["TEXT", "TAG"]),
     ("INDEXEMPTY", Flag::IndexEmpty, &["TEXT", "TAG"]),
-    ("INDEXMISSING", Flag::IndexMissing, &["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR"]),
+    ("INDEXMISSING", Flag::IndexMissing, &["TEXT", "TAG", "NUMERIC", "GEO", "GEOSHAPE", "VECTOR"]),
 ];
 
 /// The options that a schema is parsed with. Nothing marks the end of a field, so a new option takes
@@ -80,6 +86,7 @@ impl FieldKind {
             FieldKind::Tag { .. } => "TAG",
             FieldKind::Numeric => "NUMERIC",
             FieldKind::Geo => "GEO",
+            FieldKind::Shape(_) => "GEOSHAPE",
             FieldKind::Vector(_) => "VECTOR",
         }
     }
@@ -104,11 +111,14 @@ impl Field {
             Some("NUMERIC") => FieldKind::Numeric,
             Some("GEO") => FieldKind::Geo,
             Some("VECTOR") => FieldKind::Vector(VectorSchema::parse(arguments)?),
-            Some("GEOSHAPE") => return Err(Error::unsupported("GEOSHAPE")),
+            Some("GEOSHAPE") => {
+                let system = SYSTEMS.iter().find(|(name, _)| arguments.accept(name));
+                FieldKind::Shape(system.map_or(System::Spherical, |(_, system)| *system))
+            }
             Some(_) => return Err(invalid!("Invalid field type for field `{}`", excerpt(name))),
             None => return Err(invalid!("Field `{}` does not have a type", excerpt(name))),
         };
-        let mut field = Field { source, name: name.to_vec(), kind, flags: 0 };
+        let mut field = Field { source, name: name.to_vec(), kind, phonetic: None, flags: 0 };
         while field.parse_option(grammar, arguments)? {}
 
         let keeps_case = key_type == KeyType::Json
@@ -145,7 +155,16 @@ impl Field {
                 }
             }
             FieldKind::Text { .. } if arguments.accept("PHONETIC") => {
-                return Err(Error::unsupported("PHONETIC"));
+                let name =
+                    arguments.next().ok_or_else(|| invalid!("PHONETIC requires an argument"))?;
+                self.phonetic = PHONETIC_MATCHERS.iter().copied().find(|it| it.as_bytes() == name);
+                if self.phonetic.is_none() {
+                    return Err(invalid!(
+                        "Matcher Format: <2 chars algorithm>:<2 chars language>. Support algorithms: \
+                         double metaphone (dm). Supported languages: English (en), French (fr), \
+                         Portuguese (pt) and Spanish (es)"
+                    ));
+                }
             }
             FieldKind::Tag { separator } if arguments.accept("SEPARATOR") => {
                 let text = arguments.value("SEPARATOR")?;
@@ -164,6 +183,15 @@ impl Field {
 
     pub fn has(&self, flag: Flag) -> bool {
         self.flags & (1 << flag as u8) != 0
+    }
+
+    /// Whether it needs the cluster version `EXTENDED_SEARCH`.
+    pub(super) fn is_extended(&self) -> bool {
+        match self.kind {
+            FieldKind::Shape(_) => true,
+            FieldKind::Vector(schema) => schema.vamana.is_some(),
+            _ => self.has(Flag::IgnoreAccents) || self.phonetic.is_some(),
+        }
     }
 
     /// Whether segments tell the documents apart by their stored strings in this field.
@@ -195,9 +223,11 @@ impl Field {
             FieldKind::Tag { separator: Some(byte) } => {
                 out.extend(["SEPARATOR".into(), vec![*byte]])
             }
+            FieldKind::Shape(system) => out.push(name_of(SYSTEMS, *system).into()),
             FieldKind::Vector(schema) => schema.append_arguments(out),
             _ => {}
         }
+        out.extend(self.phonetic.into_iter().flat_map(|name| ["PHONETIC", name].map(Vec::from)));
         // Redis accepts these flags only after the others.
         flags.sort_by_key(|flag| ["SORTABLE", "UNF", "NOINDEX"].contains(flag));
         out.extend(flags.into_iter().map(Vec::from));

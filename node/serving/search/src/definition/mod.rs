@@ -316,9 +316,7 @@ impl Definition {
 
     /// The cluster version from which every node can parse [`Definition::to_arguments`].
     pub fn min_version(&self) -> u32 {
-        let is_extended = self.idle_limit.is_some()
-            || self.fields.iter().any(|field| field.has(Flag::IgnoreAccents))
-            || self.vector_fields().any(|(_, schema)| schema.vamana.is_some());
+        let is_extended = self.idle_limit.is_some() || self.fields.iter().any(Field::is_extended);
         if is_extended { version::EXTENDED_SEARCH } else { self.language.min_version() }
     }
 

@@ -13,9 +13,11 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::definition::{Definition, Field, FieldKind};
 use crate::error::{Error, Result, invalid};
 use crate::segment::{Fingerprint, Values};
+use crate::shape::{PARSE_NS, Shape};
 use crate::text::Language;
 use crate::value::{DocumentMeter, Found, Source};
 use crate::vector::VectorSchema;
+use crate::work::Work;
 
 /// The field and the error of a [`Failure`](crate::segment::Failure).
 pub(super) type Fault = (Option<usize>, Error);
@@ -83,10 +85,14 @@ impl<'d> Attributes<'d> {
         is_recorded.then(|| self.fingerprints[field])
     }
 
-    /// Returns the values of each field.
-    pub fn values(&self, definition: &Definition) -> Result<Vec<Values<'_>>, Fault> {
+    /// Returns the values of each field. The error can be [`Error::Interrupted`].
+    pub fn values(
+        &self,
+        definition: &Definition,
+        work: &mut Work<'_>,
+    ) -> Result<Vec<Values<'_>>, Fault> {
         let extract = |(position, (field, found))| {
-            values(field, found).map_err(|error| (Some(position), error))
+            values(field, found, work).map_err(|error| (Some(position), error))
         };
         definition.fields.iter().zip(&self.fields).enumerate().map(extract).collect()
     }
@@ -107,11 +113,18 @@ fn fingerprint(found: &Found<'_>) -> Fingerprint {
     }
 }
 
-fn values<'a>(field: &Field, found: &'a Found<'_>) -> Result<Values<'a>> {
+fn values<'a>(field: &Field, found: &'a Found<'_>, work: &mut Work<'_>) -> Result<Values<'a>> {
     let mut values = match field.kind {
         _ if found.is_missing() => return Ok(Values::Missing),
+        FieldKind::Shape(_) if found.matches().len() > 1 => {
+            return Err(invalid!("A GEOSHAPE field must not have several values"));
+        }
         FieldKind::Text { .. } | FieldKind::Tag { .. } => Values::Strings(Vec::new()),
         FieldKind::Numeric | FieldKind::Geo => Values::Numbers(Vec::new()),
+        FieldKind::Shape(_) => {
+            work.spend(PARSE_NS * found.text_bytes())?;
+            Values::Shape(None)
+        }
         FieldKind::Vector(schema) => {
             Values::Vectors { bytes: Cow::default(), vector_bytes: schema.vector_bytes() }
         }
@@ -121,6 +134,9 @@ fn values<'a>(field: &Field, found: &'a Found<'_>) -> Result<Values<'a>> {
         Found::Matches(matches) => {
             matches.iter().try_for_each(|it| add_match(field, *it, &mut values))?
         }
+    }
+    if let Values::Shape(Some(shape)) = &values {
+        shape.validate(work)?;
     }
     Ok(values)
 }
@@ -134,6 +150,7 @@ fn add_match<'a>(field: &Field, value: JsonValue<'a>, values: &mut Values<'a>) -
                 add_vector(schema, value, bytes.to_mut())
             }
         }
+        (JsonShape::Array, FieldKind::Shape(_), _) => add_scalar(field, value, values),
         (JsonShape::Array, ..) => value.elements().try_for_each(|it| add_scalar(field, it, values)),
         _ => add_scalar(field, value, values),
     }
@@ -151,7 +168,7 @@ fn add_scalar<'a>(field: &Field, value: JsonValue<'a>, values: &mut Values<'a>) 
         }
         (
             JsonShape::String(text),
-            FieldKind::Text { .. } | FieldKind::Tag { .. } | FieldKind::Geo,
+            FieldKind::Text { .. } | FieldKind::Tag { .. } | FieldKind::Geo | FieldKind::Shape(_),
             _,
         ) => match text {
             Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
@@ -165,6 +182,9 @@ fn add_scalar<'a>(field: &Field, value: JsonValue<'a>, values: &mut Values<'a>) 
 fn add_string<'a>(field: &Field, text: Cow<'a, [u8]>, values: &mut Values<'a>) -> Result {
     match (&field.kind, values) {
         (_, Values::Strings(strings)) => strings.push(text),
+        (FieldKind::Shape(system), Values::Shape(shape)) => {
+            *shape = Some(Shape::parse(*system, &text)?)
+        }
         (FieldKind::Geo, Values::Numbers(numbers)) => {
             numbers.push(parse_point(&text).ok_or_else(|| invalid!("Invalid geo string"))?.score());
         }
@@ -182,7 +202,7 @@ fn add_string<'a>(field: &Field, text: Cow<'a, [u8]>, values: &mut Values<'a>) -
                 text.len()
             ));
         }
-        (_, Values::Missing) => unreachable!("a missing field has no values"),
+        (_, Values::Missing | Values::Shape(_)) => unreachable!("the values fit the field"),
     }
     Ok(())
 }

@@ -219,7 +219,7 @@ impl<'a> Updater<'a> {
                 if working_bytes > self.limits.working {
                     return Err(self.out_of_memory(working_bytes, Some(key)));
                 }
-                match attributes.values(definition) {
+                match attributes.values(definition, work) {
                     Ok(values) => {
                         let record = record(attributes.score, None);
                         return self.add(
@@ -231,6 +231,7 @@ impl<'a> Updater<'a> {
                             work,
                         );
                     }
+                    Err((_, Error::Interrupted)) => return Err(UpdateError::Interrupted),
                     Err(failure) => Some(failure),
                 }
             }

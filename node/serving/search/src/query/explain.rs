@@ -4,8 +4,10 @@ use std::fmt::Write as _;
 
 use quoris_resp::format_double;
 
-use super::{Group, Matcher, Node, Pattern, Proximity, Query, TagClause, Term};
+use super::{Group, Matcher, Node, Pattern, Proximity, Query, ShapeClause, TagClause, Term};
+use crate::arguments::name_of;
 use crate::definition::Definition;
+use crate::shape::RELATIONS;
 use crate::text::Language;
 
 struct Explainer<'a> {
@@ -83,6 +85,13 @@ impl Explainer<'_> {
                     self.name(*field)
                 ));
             }
+            Node::Shape(clause) => {
+                let ShapeClause { relation, text, .. } = &query.shapes[*clause];
+                let words: Vec<_> =
+                    text.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
+                let text = String::from_utf8_lossy(&words.join(&b' ')).into_owned();
+                self.line(&format!("GEOSHAPE{{{} {text}}}", name_of(RELATIONS, *relation)));
+            }
             Node::VectorRange { vector, radius } => {
                 let field = self.name(query.vectors[*vector].field);
                 self.line(&format!(
@@ -121,7 +130,7 @@ impl Explainer<'_> {
         }
     }
 
-    fn term(&mut self, Term { matcher, fields }: &Term) {
+    fn term(&mut self, term @ Term { matcher, fields, .. }: &Term) {
         /// More fields are only counted, which keeps the text in proportion to the query.
         const NAMES_BYTES_MAX: usize = 256;
         let names_bytes = fields.iter().map(|field| 1 + self.definition.fields[*field].name.len());
@@ -140,6 +149,9 @@ impl Explainer<'_> {
                 let stem = self.language.stem(word);
                 self.block(&format!("{scope}UNION {{"), "}", |it| {
                     it.line(&format!("{scope}{word}"));
+                    if let Some(code) = term.sound() {
+                        it.line(&format!("{scope}<{code}(expanded)"));
+                    }
                     it.line(&format!("{scope}+{stem}(expanded)"));
                     if stem != *word {
                         it.line(&format!("{scope}{stem}(expanded)"));

@@ -21,7 +21,9 @@ use quoris_resp::parse_double;
 pub(crate) use self::parse::parse;
 pub(crate) use self::pattern::Pattern;
 use crate::arguments::lookup;
-use crate::error::{Result, invalid};
+use crate::error::{Error, Result, invalid};
+use crate::shape::{Relation, Shape, System};
+use crate::work::Work;
 
 /// The longest fuzzy term, and the longest pattern from its first wildcard on.
 pub(crate) const EXPANDED_BYTES_MAX: usize = 256;
@@ -66,6 +68,8 @@ pub(crate) struct Query {
     pub tags: Vec<TagClause>,
     /// The vectors, to which [`Node::VectorRange`] and [`Nearest`] refer.
     pub vectors: Vec<VectorClause>,
+    /// The clauses to which [`Node::Shape`] refers.
+    pub shapes: Vec<ShapeClause>,
     /// The `KNN` clause, which applies to the matches of `root`.
     pub nearest: Option<Nearest>,
     /// Tags before `KNN` only filter, so that the nearest neighbor comes first.
@@ -93,6 +97,7 @@ pub(crate) enum Node {
         center: Point,
         radius_m: f64,
     },
+    Shape(usize),
     VectorRange {
         vector: usize,
         radius: f64,
@@ -134,6 +139,18 @@ pub(crate) struct Term {
     pub matcher: Matcher,
     /// The text fields to search, in ascending order.
     pub fields: Arc<[usize]>,
+    /// Whether it also matches the words that sound alike. `None` if no field allows that.
+    pub is_phonetic: Option<bool>,
+}
+
+impl Term {
+    /// The phonetic code by which it matches.
+    pub fn sound(&self) -> Option<String> {
+        match &self.matcher {
+            Matcher::Stemmed(word) if self.is_phonetic == Some(true) => crate::phonetic::code(word),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -151,6 +168,22 @@ pub(crate) enum Matcher {
 pub(crate) struct TagClause {
     pub field: usize,
     pub patterns: Vec<Pattern>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ShapeClause {
+    pub field: usize,
+    pub system: System,
+    pub relation: Relation,
+    pub shape: Shape,
+    text: Vec<u8>,
+}
+
+fn shape_error(error: Error) -> Error {
+    match error {
+        Error::Invalid(reason) => invalid!("Error querying geoshape index: {reason}"),
+        error => error,
+    }
 }
 
 #[derive(Debug)]
@@ -174,6 +207,11 @@ impl Query {
     /// Returns the tag clauses that add to scores.
     pub fn scored_tags(&self) -> Vec<usize> {
         if self.scores_tags { self.root.tags() } else { Vec::new() }
+    }
+
+    /// This can take too long for the parser, which has no timeout.
+    pub fn validate_shapes(&self, work: &mut Work<'_>) -> Result {
+        self.shapes.iter().try_for_each(|clause| clause.shape.validate(work)).map_err(shape_error)
     }
 
     /// Restricts the query to the matches of `filter`, which has no text terms.

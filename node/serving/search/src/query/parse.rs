@@ -11,9 +11,10 @@ use std::sync::Arc;
 use quoris_resp::{excerpt, parse_double, parse_i64};
 
 use super::scanner::{Scanner, is_name_byte};
-use super::{EXPANDED_BYTES_MAX, Group, Node, Pattern, Proximity, Query, Syntax};
+use super::{EXPANDED_BYTES_MAX, Group, Matcher, Node, Pattern, Proximity, Query, Syntax};
 use crate::definition::{Definition, FieldKind, Flag};
 use crate::error::{Error, Result, invalid};
+use crate::shape::VERTEX_BYTES;
 
 const BYTES_MAX: usize = 4 << 20;
 /// The total length of the substituted parameters, each of which can be used many times.
@@ -38,6 +39,7 @@ pub(super) struct Parser<'a> {
     pub depth: usize,
     pub clauses: usize,
     pub tags: usize,
+    pub vertices: usize,
     substituted_bytes: usize,
 }
 
@@ -59,6 +61,7 @@ pub(crate) fn parse(definition: &Definition, text: &[u8], syntax: &Syntax<'_>) -
             terms: Vec::new(),
             tags: Vec::new(),
             vectors: Vec::new(),
+            shapes: Vec::new(),
             nearest: None,
             scores_tags: !syntax.ignores_tag_scores,
             groups: 0,
@@ -69,6 +72,7 @@ pub(crate) fn parse(definition: &Definition, text: &[u8], syntax: &Syntax<'_>) -
         depth: 0,
         clauses: 0,
         tags: 0,
+        vertices: 0,
         substituted_bytes: 0,
     };
     let has = |part: &[u8]| memchr::memmem::find(text, part).is_some();
@@ -78,6 +82,7 @@ pub(crate) fn parse(definition: &Definition, text: &[u8], syntax: &Syntax<'_>) -
                 parser.query.terms.iter().filter(|term| Arc::strong_count(&term.fields) == 1);
             let memory_bytes = field_lists.map(|term| size_of_val(&*term.fields)).sum::<usize>()
                 + BYTES_PER_TEXT_BYTE * (text.len() + parser.substituted_bytes)
+                + VERTEX_BYTES * parser.vertices
                 + CLAUSE_BYTES * (parser.clauses + parser.tags);
             Ok(Query { memory_bytes, ..parser.query })
         }
@@ -151,7 +156,7 @@ impl<'a> Parser<'a> {
         if self.depth > DEPTH_MAX {
             return Err(self.scanner.error("The query is nested too deeply"));
         }
-        let next = self.scanner.skip_separators();
+        let (next, first_term) = (self.scanner.skip_separators(), self.query.terms.len());
         let mut clause = if self.scanner.eat("-") {
             self.unary()?.map(|child| Node::Not(Box::new(child)))
         } else if self.scanner.eat("~") {
@@ -170,7 +175,7 @@ impl<'a> Parser<'a> {
         let mut ahead = self.scanner;
         if ahead.accept("=>") && ahead.accept("{") {
             self.scanner = ahead;
-            clause = self.apply_attributes(clause)?;
+            clause = self.apply_attributes(clause, first_term)?;
         }
         self.depth -= 1;
         Ok(clause)
@@ -314,8 +319,9 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn apply_attributes(&mut self, mut clause: Clause) -> Result<Clause> {
-        let mut weight = None;
+    /// The text terms of the clause are those from `first_term` on.
+    fn apply_attributes(&mut self, mut clause: Clause, first_term: usize) -> Result<Clause> {
+        let (mut weight, mut phonetic) = (None, None);
         while let Some((name, value)) = self.attribute()? {
             let bad_value = || invalid!("Invalid value ({}) for `{name}`", excerpt(value));
             let mut ignored = Proximity::default();
@@ -335,14 +341,24 @@ impl<'a> Parser<'a> {
                     proximity.slop = slop.try_into().ok();
                 }
                 "inorder" => proximity.is_in_order = boolean()?,
-                "phonetic" if boolean()? => return Err(Error::unsupported("Phonetic matching")),
-                "phonetic" => {}
+                "phonetic" => phonetic = Some(boolean()?),
                 _ => match clause {
                     Some(Node::VectorRange { vector, .. }) => {
                         self.set_vector_attribute(vector, &name, value)?
                     }
                     _ => return Err(invalid!("Invalid attribute {name}")),
                 },
+            }
+        }
+        if let Some(is_wanted) = phonetic {
+            let terms = &mut self.query.terms[first_term..];
+            let mut words =
+                terms.iter().filter(|term| matches!(term.matcher, Matcher::Stemmed(_))).peekable();
+            if is_wanted && words.peek().is_some() && words.all(|term| term.is_phonetic.is_none()) {
+                return Err(invalid!("field does not support phonetics"));
+            }
+            for is_phonetic in terms.iter_mut().filter_map(|term| term.is_phonetic.as_mut()) {
+                *is_phonetic &= is_wanted;
             }
         }
         Ok(match weight {

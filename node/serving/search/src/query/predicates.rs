@@ -1,13 +1,17 @@
-//! Parses the clauses on tag, numeric, geo and vector fields.
+//! Parses the clauses on tag, numeric, geo, shape and vector fields.
 
 use quoris_resp::{excerpt, parse_double};
 
 use super::parse::{Parser, checked, empty_not_indexed};
 use super::scanner::{Scanner, is_name_byte};
-use super::{GivenVector, Nearest, Node, Pattern, TagClause, VectorClause, VectorLimit};
+use super::{
+    GivenVector, Nearest, Node, Pattern, ShapeClause, TagClause, VectorClause, VectorLimit,
+    shape_error,
+};
 use crate::arguments::parse_integer;
 use crate::definition::{FieldKind, Flag};
 use crate::error::{Result, invalid};
+use crate::shape::{RELATIONS, Relation, Shape, VERTICES_MAX};
 use crate::text::{fold_tag, unescape};
 use crate::value::check_name;
 use crate::vector::VectorSchema;
@@ -39,6 +43,11 @@ impl Parser<'_> {
             self.scanner.expect("]")?;
             return Ok(Node::VectorRange { vector, radius });
         }
+        if let Some((_, relation)) =
+            RELATIONS.iter().find(|(name, _)| self.scanner.accept_keyword(name))
+        {
+            return self.shape(start, field, *relation);
+        }
         let mut values = Vec::new();
         while values.len() <= 4 && !self.scanner.accept("]") {
             values.push(self.bound()?);
@@ -57,6 +66,30 @@ impl Parser<'_> {
             _ => return Err(self.scanner.syntax_error()),
         };
         node.unwrap_or(Ok(Node::Nothing))
+    }
+
+    /// Parses what follows the name of a relation.
+    fn shape(
+        &mut self,
+        start: Scanner<'_>,
+        field: Option<usize>,
+        relation: Relation,
+    ) -> Result<Node> {
+        let text = self.parameter()?;
+        self.scanner.expect("]")?;
+        let Some((field, &FieldKind::Shape(system))) = field.map(|field| (field, self.kind(field)))
+        else {
+            return Err(start.error("Expected a GEOSHAPE field"));
+        };
+        let shape = Shape::parse(system, text).map_err(shape_error)?;
+        self.vertices += shape.vertex_count();
+        if self.vertices > VERTICES_MAX {
+            return Err(invalid!(
+                "The shapes of a query must not have more than {VERTICES_MAX} vertices"
+            ));
+        }
+        self.query.shapes.push(ShapeClause { field, system, relation, shape, text: text.to_vec() });
+        Ok(Node::Shape(self.query.shapes.len() - 1))
     }
 
     /// Parses a value in brackets. `(` and a sign may precede a parameter.

@@ -1,6 +1,7 @@
 //! Parses the text terms of a query: words, phrases, patterns and fuzzy words.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::parse::{Clause, Parser, any_of, checked, empty_not_indexed};
 use super::{EXPANDED_BYTES_MAX, Matcher, Node, Pattern, Proximity, Term};
@@ -264,8 +265,14 @@ impl Parser<'_> {
             }
             Matcher::Pattern(pattern) => pattern.without_accents().map(Matcher::Pattern),
         });
-        let mut add = |matcher, fields| {
-            self.query.terms.push(Term { matcher, fields });
+        let mut add = |matcher, fields: Arc<[usize]>| {
+            let is_phonetic =
+                fields.iter().any(|field| definition.fields[*field].phonetic.is_some());
+            self.query.terms.push(Term {
+                matcher,
+                fields,
+                is_phonetic: is_phonetic.then_some(true),
+            });
             Node::Term(self.query.terms.len() - 1)
         };
         let Some(unaccented) = unaccented.flatten() else {

@@ -12,11 +12,15 @@ use quoris_types::Slot;
 
 use super::packed::{StringList, Strings};
 use super::postings::{Dictionary, DictionaryWriter, occurrence};
-use super::terms::{WORD_END, field_bytes, missing_term};
-use super::{Column, Columns, DocumentId, Facts, Fingerprint, Record, Segment, Tables, ordered};
+use super::terms::{WORD_END, field_bytes, missing_term, sound_prefix};
+use super::{
+    Column, Columns, DocumentId, Envelope, Facts, Fingerprint, Record, Segment, Tables, ordered,
+};
 use crate::bit_set::BitSet;
 use crate::definition::{Definition, Field, FieldKind, Flag};
 use crate::error::Result;
+use crate::phonetic;
+use crate::shape::Shape;
 use crate::text::{Language, fold_tag, for_each_word};
 use crate::vector::VectorId;
 use crate::work::Work;
@@ -25,6 +29,8 @@ use crate::work::Work;
 const GAP_POSITIONS: u32 = 100;
 /// Shorter words are not stemmed, as with Redis's default `MINSTEMLEN`.
 const STEMMED_CHARS_MIN: usize = 4;
+/// Shorter words are not found by their sound, as with Redis's default `MINPHONETICTERMLEN`.
+const PHONETIC_CHARS_MIN: usize = 3;
 /// The [size](Facts::size) of a document without values.
 const DOCUMENT_SIZE: usize = 16;
 
@@ -35,6 +41,8 @@ pub(crate) enum Values<'d> {
     Strings(Vec<Cow<'d, [u8]>>),
     /// Numbers or geohash scores.
     Numbers(Vec<f64>),
+    /// Absent for JSON's `null`.
+    Shape(Option<Shape>),
     /// Concatenated vectors.
     Vectors {
         bytes: Cow<'d, [u8]>,
@@ -65,6 +73,7 @@ pub(crate) struct Builder<'a> {
 struct Cells {
     numbers: Vec<(DocumentId, u64)>,
     fingerprints: Vec<(DocumentId, Fingerprint)>,
+    envelopes: Vec<(DocumentId, Envelope)>,
     vectors: Vec<(DocumentId, VectorId)>,
 }
 
@@ -72,6 +81,8 @@ struct WordState {
     is_stop_word: bool,
     /// Whether a field with stemming has it.
     is_stemmed: bool,
+    /// Whether a phonetic field has it.
+    is_phonetic: bool,
     /// The last document that has it, and its weighted frequency there.
     document: DocumentId,
     frequency: f64,
@@ -145,7 +156,7 @@ impl<'a> Builder<'a> {
             (Values::Missing, _) if declared.has(Flag::IndexMissing) => {
                 self.tags.add(&missing_term(field), id);
             }
-            (Values::Strings(_), _) if declared.has(Flag::NoIndex) => {}
+            (Values::Strings(_) | Values::Shape(_), _) if declared.has(Flag::NoIndex) => {}
             (Values::Strings(texts), FieldKind::Text { weight }) => {
                 self.add_texts(field, *weight, texts, language, work)?;
             }
@@ -160,6 +171,10 @@ impl<'a> Builder<'a> {
                 self.cells[field]
                     .numbers
                     .extend(numbers.iter().map(|number| (id, ordered(*number))));
+            }
+            (Values::Shape(Some(shape)), _) => {
+                self.grow(8);
+                self.cells[field].envelopes.push((id, Envelope::new(shape.bounds())));
             }
             _ => {}
         }
@@ -232,6 +247,7 @@ impl<'a> Builder<'a> {
                     word_states.push(WordState {
                         is_stop_word,
                         is_stemmed: false,
+                        is_phonetic: false,
                         document,
                         frequency: 0.0,
                     });
@@ -241,6 +257,7 @@ impl<'a> Builder<'a> {
                     let previous = if state.document == document { state.frequency } else { 0.0 };
                     (state.document, state.frequency) = (document, previous + weight);
                     state.is_stemmed |= !declared.has(Flag::NoStem);
+                    state.is_phonetic |= declared.phonetic.is_some();
                     greatest = greatest.max(state.frequency);
                     *position = position.saturating_add((!is_variant).into());
                     variants += usize::from(is_variant);
@@ -277,11 +294,10 @@ impl<'a> Builder<'a> {
     pub fn finish(self, work: &mut Work<'_>) -> Result<Segment> {
         let len = self.len();
         work.spend(3000 + 200 * len)?;
-        let column = |cells: &[_]| (!cells.is_empty()).then(|| Box::new(Column::new(len, cells)));
-        let columns = self.cells.iter().map(|Cells { numbers, fingerprints, .. }| Columns {
-            numbers: column(numbers),
-            fingerprints: (!fingerprints.is_empty())
-                .then(|| Box::new(Column::new(len, fingerprints))),
+        let columns = self.cells.iter().map(|cells| Columns {
+            numbers: nonempty_column(len, &cells.numbers),
+            fingerprints: nonempty_column(len, &cells.fingerprints),
+            envelopes: nonempty_column(len, &cells.envelopes),
         });
         let vectors = self.definition.vector_fields();
         let vectors =
@@ -302,18 +318,33 @@ impl<'a> Builder<'a> {
     }
 }
 
+pub(super) fn nonempty_column<T: Copy + Ord>(
+    len: usize,
+    cells: &[(DocumentId, T)],
+) -> Option<Box<Column<T>>> {
+    (!cells.is_empty()).then(|| Box::new(Column::new(len, cells)))
+}
+
 fn stems(words: &StringList, states: &[WordState], work: &mut Work<'_>) -> Result<Strings> {
     let mut entries = StringList::default();
-    for (term, _) in states.iter().enumerate().filter(|(_, state)| state.is_stemmed) {
+    for (term, state) in states.iter().enumerate().filter(|(_, it)| it.is_stemmed || it.is_phonetic)
+    {
         work.spend(300)?;
         let term = words.get(term);
         let (word, [_, language]) = term.split_last_chunk().expect("a term has its suffix");
         let word = str::from_utf8(word).expect("a folded word is UTF-8");
-        if word.chars().nth(STEMMED_CHARS_MIN - 1).is_some()
+        if state.is_stemmed
+            && word.chars().nth(STEMMED_CHARS_MIN - 1).is_some()
             && let stem = Language(*language).stem(word)
             && stem != word
         {
             entries.push(&[stem.as_bytes(), &[WORD_END], term]);
+        }
+        if state.is_phonetic && word.chars().nth(PHONETIC_CHARS_MIN - 1).is_some() {
+            work.spend(500)?;
+            if let Some(code) = phonetic::code(word) {
+                entries.push(&[&sound_prefix(code.as_bytes()), term]);
+            }
         }
     }
     let mut sorted = StringList::default();

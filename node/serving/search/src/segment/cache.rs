@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quoris_types::Slot;
 
 use super::packed::{Packed, Strings};
-use super::{Column, Columns, Dictionary, Facts, Segment, Tables};
+use super::{Column, Columns, Dictionary, Envelope, Facts, Segment, Tables};
 use crate::bit_set::BitSet;
 use crate::cache::{CacheReader, CacheWriter};
 use crate::definition::Definition;
@@ -24,9 +24,10 @@ impl Segment {
         words.write(out)?;
         stems.write(out)?;
         tags.write(out)?;
-        for Columns { numbers, fingerprints } in columns {
+        for Columns { numbers, fingerprints, envelopes } in columns {
             out.option(numbers.as_ref(), |column, out| column.write(u64::to_le_bytes, out))?;
             out.option(fingerprints.as_ref(), |column, out| column.write(|bytes| bytes, out))?;
+            out.option(envelopes.as_ref(), |column, out| column.write(Envelope::to_bytes, out))?;
         }
         for (_, column) in &*self.vectors {
             column.write(VectorId::to_le_bytes, out)?;
@@ -54,6 +55,8 @@ impl Segment {
                     .option(|input| Column::read(u64::from_le_bytes, input).map(Box::new))?,
                 fingerprints: input
                     .option(|input| Column::read(|bytes| bytes, input).map(Box::new))?,
+                envelopes: input
+                    .option(|input| Column::read(Envelope::from_bytes, input).map(Box::new))?,
             })
         });
         let (facts, columns) = (facts.collect(), columns.collect::<Result<_>>()?);

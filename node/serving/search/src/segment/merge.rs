@@ -8,6 +8,7 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::sync::Arc;
 
+use super::build::nonempty_column;
 use super::packed::{StringList, Strings};
 use super::postings::{Dictionary, DictionaryWriter};
 use super::terms::stemmed_word;
@@ -65,10 +66,12 @@ impl Merge {
             let of_field = || tables().map(|tables| &tables.columns[field]);
             let numbers: Vec<_> = of_field().map(|it| it.numbers.as_deref()).collect();
             let fingerprints: Vec<_> = of_field().map(|it| it.fingerprints.as_deref()).collect();
+            let envelopes: Vec<_> = of_field().map(|it| it.envelopes.as_deref()).collect();
             work.spend(50 * origins.len())?;
             columns.push(Columns {
                 numbers: merge_nonempty(&numbers, &origins),
                 fingerprints: merge_nonempty(&fingerprints, &origins),
+                envelopes: merge_nonempty(&envelopes, &origins),
             });
         }
         let of_origins =
@@ -170,8 +173,7 @@ fn merge_nonempty<T: Copy + Ord>(
     columns: &[Option<&Column<T>>],
     origins: &[(usize, DocumentId)],
 ) -> Option<Box<Column<T>>> {
-    let cells = cells(columns, origins);
-    (!cells.is_empty()).then(|| Box::new(Column::new(origins.len(), &cells)))
+    nonempty_column(origins.len(), &cells(columns, origins))
 }
 
 /// Visits the distinct strings of several tables in ascending order, each with the positions of the

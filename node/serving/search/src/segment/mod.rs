@@ -9,6 +9,7 @@
 mod build;
 mod cache;
 mod column;
+mod envelope;
 mod merge;
 mod packed;
 mod postings;
@@ -22,6 +23,7 @@ use quoris_types::{Slot, SlotSet};
 
 pub(crate) use self::build::{Builder, Values};
 pub(crate) use self::column::{Column, from_ordered, ordered};
+pub(crate) use self::envelope::Envelope;
 pub(crate) use self::merge::{Merge, Merged};
 pub(crate) use self::packed::Strings;
 pub(crate) use self::postings::{Dictionary, Occurrence, Postings, document_of};
@@ -80,6 +82,7 @@ pub(crate) struct Columns {
     /// Lets an aggregation read each distinct value of a tag or of a sortable text once. In a
     /// numeric field, it has the documents whose stored value is not just its number.
     pub fingerprints: Option<Box<Column<Fingerprint>>>,
+    pub envelopes: Option<Box<Column<Envelope>>>,
 }
 
 impl Tables {
@@ -101,6 +104,7 @@ impl Tables {
             size_of::<Columns>()
                 + columns.numbers.as_ref().map_or(0, |column| column.heap_bytes())
                 + columns.fingerprints.as_ref().map_or(0, |column| column.heap_bytes())
+                + columns.envelopes.as_ref().map_or(0, |column| column.heap_bytes())
         });
         self.words.heap_bytes()
             + self.stems.heap_bytes()

@@ -3,6 +3,7 @@
 //! ```text
 //! word     word │ 0xFF │ language │ field
 //! stem     stem │ 0xFF │ word │ 0xFF │ language     leads to a word that differs from its stem
+//! sound    0xFE │ code │ 0xFF │ word │ 0xFF │ language     among the stems
 //! tag      field │ tag
 //! missing  field + 0x8000                           among the tags
 //! ```
@@ -11,6 +12,7 @@
 //! terms of a word are adjacent, and follow those of the longer words that start with it.
 
 pub(crate) const WORD_END: u8 = 0xff;
+const SOUND_MARK: u8 = 0xfe;
 const MISSING_FLAG: usize = 0x8000;
 
 pub(crate) fn field_bytes(field: usize) -> [u8; 2] {
@@ -26,6 +28,11 @@ pub(crate) fn word_prefix(word: &[u8]) -> Vec<u8> {
     [word, &[WORD_END]].concat()
 }
 
+/// The start of all entries of a [phonetic code](crate::phonetic).
+pub(crate) fn sound_prefix(code: &[u8]) -> Vec<u8> {
+    [&[SOUND_MARK], code, &[WORD_END]].concat()
+}
+
 /// Splits the term of a word into that word and its field.
 #[inline]
 pub(crate) fn split_word(term: &[u8]) -> (&[u8], usize) {
@@ -33,7 +40,7 @@ pub(crate) fn split_word(term: &[u8]) -> (&[u8], usize) {
     (word, u16::from_be_bytes([*high, *low]).into())
 }
 
-/// The start of the terms to which the entry of a stem leads.
+/// The start of the terms to which the entry of a stem or a sound leads.
 pub(crate) fn stemmed_word(entry: &[u8]) -> &[u8] {
     &entry[memchr::memchr(WORD_END, entry).expect("a stem has its end") + 1..]
 }

@@ -7,18 +7,20 @@ use std::ops::Range;
 
 use super::geo::{Circle, DISTANCE_NS};
 use super::positions::{for_each_document, satisfy};
+use super::shapes::add_related;
 use super::vectors::VectorSearch;
 use super::{SegmentMatches, Selection};
 use crate::bit_set::BitSet;
-use crate::definition::{Definition, Flag};
+use crate::definition::Flag;
 use crate::error::Result;
+use crate::index::Index;
 use crate::query::{Group, Node, Proximity};
 use crate::segment::terms::missing_term;
 use crate::segment::{Column, Postings, ordered};
 use crate::work::Work;
 
 pub(super) struct Evaluator<'a, 'm> {
-    pub definition: &'a Definition,
+    pub index: &'a Index,
     pub selection: &'a Selection,
     /// For each vector clause.
     pub vectors: &'m [VectorSearch<'a>],
@@ -92,6 +94,10 @@ impl<'a> Evaluator<'a, '_> {
                     )?;
                 }
             }
+            Node::Shape(clause) => {
+                let clause = &self.selection.query.shapes[*clause];
+                add_related((self.index, segment), clause, within, out, work)?;
+            }
             Node::VectorRange { vector, radius } => {
                 let found = self.vectors[*vector].in_range(segment, within, *radius, work)?;
                 found.iter().for_each(|(id, _)| out.insert(*id));
@@ -119,7 +125,7 @@ impl<'a> Evaluator<'a, '_> {
 
     fn column(&self, field: usize) -> Option<&'a Column<u64>> {
         let column = self.matches.segment.tables.columns[field].numbers.as_deref();
-        column.filter(|_| !self.definition.fields[field].has(Flag::NoIndex))
+        column.filter(|_| !self.index.definition().fields[field].has(Flag::NoIndex))
     }
 
     fn intersect(
@@ -222,7 +228,7 @@ fn cost(node: &Node) -> u8 {
         Node::Nothing | Node::Term(_) | Node::Tags(_) | Node::Missing { .. } => 0,
         Node::All | Node::Numeric { .. } => 1,
         Node::Geo { .. } => 2,
-        Node::VectorRange { .. } => 3,
+        Node::Shape(_) | Node::VectorRange { .. } => 3,
         Node::And(Group { children, .. }) | Node::Or(children) => {
             children.iter().map(cost).max().unwrap_or(0)
         }

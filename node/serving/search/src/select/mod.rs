@@ -8,6 +8,7 @@ mod fuzzy;
 mod geo;
 mod positions;
 mod score;
+mod shapes;
 mod statistics;
 mod terms;
 mod vectors;
@@ -23,7 +24,7 @@ use self::evaluate::Evaluator;
 pub(crate) use self::score::Scorer;
 use self::score::{SCORERS, Scoring};
 pub use self::statistics::Statistics;
-use self::terms::{Terms, stem_names};
+use self::terms::{DerivedNames, Terms};
 use self::vectors::VectorSearch;
 use crate::arguments::{Arguments, lookup};
 use crate::bit_set::{BitSet, Ranks};
@@ -133,7 +134,11 @@ impl<'a> Options<'a> {
         let query = query::parse(definition, query, &self.syntax)?;
         let language = self.language.unwrap_or(definition.language);
         Ok(Selection {
-            stem_names: stem_names(&query, language),
+            derived_names: query
+                .terms
+                .iter()
+                .map(|term| DerivedNames::of(term, language))
+                .collect(),
             language,
             is_highlighted: false,
             has_scored_terms: !(query.root.terms().is_empty() && query.scored_tags().is_empty()),
@@ -161,7 +166,8 @@ pub(crate) struct Selection {
     /// Whether the caller will ask for [`SegmentMatches::matched_words`].
     pub is_highlighted: bool,
     pub language: Language,
-    stem_names: Vec<Vec<u8>>,
+    /// For each text term.
+    derived_names: Vec<DerivedNames>,
     /// `INKEYS`
     keys: Option<Vec<Vec<u8>>>,
     tanh_factor: f64,
@@ -205,6 +211,7 @@ impl Selection {
     ) -> Result<Matches<'a>> {
         let (Execution { slots, statistics, work, .. }, query) = (execution, &self.query);
         let definition = &**index.definition();
+        query.validate_shapes(work)?;
         let vectors = query.vectors.iter().map(|clause| VectorSearch::new(index, clause, work));
         let vectors = &vectors.collect::<Result<Vec<_>>>()?;
         let mut statistics = statistics.map_or_else(Cow::default, Cow::Borrowed);
@@ -225,7 +232,7 @@ impl Selection {
             }
             let within = self.candidates(segment, visible, work)?;
             let mut evaluator =
-                Evaluator { definition, selection: self, vectors, matches: &mut matches };
+                Evaluator { index, selection: self, vectors, matches: &mut matches };
             matches.documents = evaluator.evaluate(&query.root, &within, work)?;
             segments.extend(Some(matches).filter(|matches| !matches.documents.is_empty()));
         }

@@ -9,7 +9,9 @@ use crate::bit_set::BitSet;
 use crate::definition::{Definition, Flag};
 use crate::error::{Result, invalid};
 use crate::query::{Matcher, Pattern, Query, TagClause, Term};
-use crate::segment::terms::{field_bytes, split_word, stemmed_word, tag_of, word_prefix};
+use crate::segment::terms::{
+    field_bytes, sound_prefix, split_word, stemmed_word, tag_of, word_prefix,
+};
 use crate::segment::{Postings, Segment, Tables, Visible};
 use crate::text::{Language, first_character, is_unspaced};
 use crate::work::Work;
@@ -19,6 +21,8 @@ const EXPANSIONS_MAX: usize = 200_000;
 const MEMBERS_MAX: usize = 10 * EXPANSIONS_MAX;
 /// Starts the name of a stem, and never that of a word.
 const STEM_MARK: u8 = 0xff;
+/// Starts the name of a phonetic code, which scores like a stem.
+const SOUND_MARK: &[u8] = &[STEM_MARK, b'<'];
 const LOOKUP_NS: usize = 400;
 
 /// A term of a dictionary that a query term matches.
@@ -40,13 +44,22 @@ impl<'a> Member<'a> {
     }
 }
 
-/// For each query term that is stemmed, [`STEM_MARK`] and its stem.
-pub(super) fn stem_names(query: &Query, language: Language) -> Vec<Vec<u8>> {
-    let name = |term: &Term| match &term.matcher {
-        Matcher::Stemmed(word) => [&[STEM_MARK], language.stem(word).as_bytes()].concat(),
-        _ => Vec::new(),
-    };
-    query.terms.iter().map(name).collect()
+/// The [names](Member::name) of the words that a query term finds indirectly.
+#[derive(Debug, Default)]
+pub(super) struct DerivedNames {
+    /// Empty unless the term is stemmed.
+    stem: Vec<u8>,
+    sound: Option<Vec<u8>>,
+}
+
+impl DerivedNames {
+    pub fn of(term: &Term, language: Language) -> Self {
+        let Matcher::Stemmed(word) = &term.matcher else { return DerivedNames::default() };
+        DerivedNames {
+            stem: [&[STEM_MARK], language.stem(word).as_bytes()].concat(),
+            sound: term.sound().map(|code| [SOUND_MARK, code.as_bytes()].concat()),
+        }
+    }
 }
 
 pub(super) struct Terms<'a> {
@@ -72,17 +85,21 @@ impl<'a> Terms<'a> {
     ) -> Result<Self> {
         let (query, tables) = (&selection.query, &*segment.tables);
         let (mut members, mut starts) = (Vec::new(), vec![0]);
-        for (term, stem) in query.terms.iter().zip(&selection.stem_names) {
+        for (term, names) in query.terms.iter().zip(&selection.derived_names) {
             let start = members.len();
             let mut add = |index, source, work: &mut Work<'_>| {
                 let (word, field) = split_word(tables.words.terms.get(index));
                 let is_used = selection.needs_statistics()
                     || selection.is_highlighted
                     || term.fields.binary_search(&field).is_ok();
-                if is_used
-                    && (source == Source::Itself || !definition.fields[field].has(Flag::NoStem))
-                {
-                    let name = if source == Source::SameStem { stem } else { word };
+                let declared = &definition.fields[field];
+                let name = match source {
+                    Source::Stem | Source::SameStem if declared.has(Flag::NoStem) => None,
+                    Source::Itself | Source::Stem => Some(word),
+                    Source::SameStem => Some(&names.stem[..]),
+                    Source::SameSound => declared.phonetic.and(names.sound.as_deref()),
+                };
+                if let Some(name) = name.filter(|_| is_used) {
                     members.push(Member { name, field, index });
                     *total += 1;
                 }
@@ -91,7 +108,7 @@ impl<'a> Terms<'a> {
                 }
                 work.spend(100)
             };
-            expand(tables, &term.matcher, stem, work, &mut add)?;
+            expand(tables, &term.matcher, names, work, &mut add)?;
             members[start..].sort_by_key(|member| (member.name, member.field));
             starts.push(members.len());
         }
@@ -266,13 +283,14 @@ enum Source {
     /// It is the stem of the query term.
     Stem,
     SameStem,
+    SameSound,
 }
 
 /// Calls `add` with the index of each matching term of the dictionary.
 fn expand(
     tables: &Tables,
     matcher: &Matcher,
-    stem_name: &[u8],
+    names: &DerivedNames,
     work: &mut Work<'_>,
     add: &mut dyn FnMut(usize, Source, &mut Work<'_>) -> Result,
 ) -> Result {
@@ -284,13 +302,19 @@ fn expand(
     match matcher {
         Matcher::Exact(word) => add_prefixed(&word_prefix(word.as_bytes()), Source::Itself, work),
         Matcher::Stemmed(word) => {
-            let (word, stem) = (word_prefix(word.as_bytes()), word_prefix(&stem_name[1..]));
+            let (word, stem) = (word_prefix(word.as_bytes()), word_prefix(&names.stem[1..]));
             add_prefixed(&word, Source::Itself, work)?;
             if stem != word {
                 add_prefixed(&stem, Source::Stem, work)?;
             }
-            let mut entries = tables.stems.with_prefix(&stem).map(|entry| tables.stems.get(entry));
-            entries.try_for_each(|entry| add_prefixed(stemmed_word(entry), Source::SameStem, work))
+            let mut add_entries = |prefix: &[u8], source| {
+                let mut entries =
+                    tables.stems.with_prefix(prefix).map(|entry| tables.stems.get(entry));
+                entries.try_for_each(|entry| add_prefixed(stemmed_word(entry), source, work))
+            };
+            add_entries(&stem, Source::SameStem)?;
+            let Some(name) = &names.sound else { return Ok(()) };
+            add_entries(&sound_prefix(&name[SOUND_MARK.len()..]), Source::SameSound)
         }
         Matcher::Pattern(pattern) => {
             let range = terms.with_prefix(pattern.prefix());

@@ -445,6 +445,10 @@ fn definitions() {
         ("i TEMPORARY SCHEMA a TAG", "Bad arguments for TEMPORARY"),
         ("i TEMPORARY 0 SCHEMA a TAG", "outside acceptable bounds"),
         ("i TEMPORARY 4294967296 SCHEMA a TAG", "outside acceptable bounds"),
+        ("i SCHEMA a TEXT PHONETIC", "PHONETIC requires an argument"),
+        ("i SCHEMA a TEXT PHONETIC dm:de", "Matcher Format"),
+        ("i SCHEMA a TAG PHONETIC dm:en", "Invalid field type for field `PHONETIC`"),
+        ("i SCHEMA a GEOSHAPE FLAT SPHERICAL", "Field `SPHERICAL` does not have a type"),
         ("i ON JSON SCHEMA $[ TAG", "Invalid JSONPath '$['"),
         ("i SCHEMA v VECTOR FLAT 2 DIM 0", "outside acceptable bounds"),
         ("i SCHEMA v VECTOR FLAT 2 DIM 2", "without specifying TYPE"),
@@ -494,6 +498,11 @@ fn new_options_do_not_take_the_names_of_fields() {
     for (schema, expected) in [
         ("t TEXT NOSTEM IGNOREACCENTS", "t TEXT IGNOREACCENTS WEIGHT 1 NOSTEM"),
         ("t TEXT IGNOREACCENTS text TEXT", "t TEXT IGNOREACCENTS WEIGHT 1 text TEXT WEIGHT 1"),
+        ("t TEXT NOSTEM PHONETIC dm:fr", "t TEXT WEIGHT 1 PHONETIC dm:fr NOSTEM"),
+        (
+            "s GEOSHAPE INDEXMISSING flat TAG",
+            "s GEOSHAPE SPHERICAL INDEXMISSING flat TAG SEPARATOR ,",
+        ),
         ("t TEXT IGNOREACCENTS as GEO", "t TEXT IGNOREACCENTS WEIGHT 1 as GEO"),
     ] {
         assert_eq!(stored(schema), (expected.to_owned(), version::EXTENDED_SEARCH));

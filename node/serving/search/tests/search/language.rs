@@ -1,4 +1,4 @@
-//! Scripts without spaces, accents, synonyms, spelling, and the explanation of queries.
+//! Scripts without spaces, accents, sounds, synonyms, spelling, and the explanation of queries.
 
 use quoris_search::{Definition, Kind, Request};
 
@@ -56,6 +56,57 @@ fn field_option_ignores_accents() {
         ",
     );
     run("i LANGUAGE french SCHEMA t TEXT IGNOREACCENTS", "HSET a t fermées\n? fermé -> [1 a]");
+}
+
+#[test]
+fn phonetic_fields_find_words_that_sound_alike() {
+    let mut store = run(
+        "i SCHEMA t TEXT PHONETIC dm:en u TEXT",
+        r#"
+        HSET a t "john smith" u jean
+        HSET b t "jon smyth 123"
+        HSET c t "lee françois li" u "john smith"
+        HSET d t "garçon jo Ёж 東京"
+        ? jon -> [2 b a]
+        ? jon smith -> [2 …
+        ? @u:jon -> [0]
+        ? "jon smith" -> [0]
+        ? jon* -> [1 b]
+        ? garson -> [1 d]
+        ? lea -> [1 c]
+        ? joe -> [0]
+        ? 124 | ёш -> [0]
+        jon VERBATIM NOCONTENT -> [1 b]
+        ? jon=>{$phonetic: true} -> [2 b a]
+        ? jon=>{$phonetic: false} -> [1 b]
+        ? (joan | smithe)=>{$phonetic: false} @t:lee -> [1 c]
+        ? @t:(joan smyth)=>{$phonetic: false} -> [0]
+        ? joan smyth=>{$phonetic: false} -> [1 b]
+        ? @u:jon=>{$phonetic: true} -> error: field does not support phonetics
+        ? jon=>{$phonetic: maybe} -> error: Invalid value (maybe) for `phonetic`
+        joan INKEYS 1 a HIGHLIGHT TAGS [ ] -> [1 a [t [john] smith u jean]]
+        DEL b
+        "#,
+    );
+    store.settle();
+    store.restart(&store.cache(), [&b"a"[..], b"c", b"d"]);
+    run_on(store, "? smyth -> [1 a]");
+}
+
+#[test]
+fn explanation_shows_the_double_metaphone_code() {
+    let definition = Definition::parse(&words("i SCHEMA t TEXT PHONETIC dm:es")).unwrap();
+    let codes = "accident:AKST bacchus:PKS bellocchio:PLX breaux:PR caesar:SSR campbell:KMPL \
+        chemistry:KMST chianti:KNT church:XRX czerny:SRN danger:TNJR dumb:TM edge:AJ edgar:ATKR \
+        filipowicz:FLPT focaccia:FKX ghost:KST gnome:NM hugh:H island:ALNT jose:HS josé:JS \
+        knight:NT laugh:LF mchugh:MK michael:MKL nation:NXN niño:NN orchestra:ARKS rogier:RJ \
+        schenker:XNKR school:SKL sign:SN smith:SM0 sugar:XKR tagliaro:TKLR thomas:TMS whale:AL \
+        wright:RT xavier:SF zhao:J";
+    for (word, code) in codes.split_whitespace().filter_map(|pair| pair.split_once(':')) {
+        let request = Request::parse(&definition, Kind::Search, &["i", word]).unwrap();
+        let explanation = request.explain(&definition);
+        assert!(explanation.contains(&format!("\n  <{code}(expanded)\n")), "{explanation}");
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod hybrid;
 mod language;
 mod limits;
 mod random;
+mod shapes;
 mod shards;
 mod store;
 mod upkeep;
