@@ -189,12 +189,13 @@ impl Model {
         }
         let (size, least) = (rng.choice([1, 2, 4, 12]).unwrap(), rng.choice([1, 1, 3, 9]).unwrap());
         let tops: Vec<_> = (0..size).map(|_| bottom + least + rng.i32(0..3)).collect();
-        let (mut ring, mut cells) = (vec![(left + size, bottom), (left, bottom)], BTreeSet::new());
+        let (mut outline, mut cells) =
+            (vec![(left + size, bottom), (left, bottom)], BTreeSet::new());
         for (x, top) in (left..).zip(tops) {
-            ring.extend([(x, top), (x + 1, top)]);
+            outline.extend([(x, top), (x + 1, top)]);
             cells.extend((bottom..top).map(|y| (x, y)));
         }
-        let mut rings = vec![ring];
+        let mut rings = vec![outline];
         if size > 2 && least > 2 && rng.bool() {
             let (x, y) = (left + rng.i32(1..size - 1), bottom + rng.i32(1..least - 1));
             rings.push(vec![(x, y), (x + 1, y), (x + 1, y + 1), (x, y + 1)]);
