@@ -65,6 +65,36 @@ fn assert_searchable(node: &Node) {
 }
 
 #[test]
+fn definition_writes_no_more_bytes_when_there_are_many() {
+    const COUNT: usize = 400;
+    let node = Node::start(&ARGUMENTS);
+    let written_bytes = || -> usize {
+        let path = format!("/proc/{}/io", node.pid().expect("the node runs"));
+        let counters = fs::read_to_string(path).expect("failed to read the I/O counters");
+        let count = counters.lines().find_map(|line| line.strip_prefix("wchar: "));
+        count.and_then(|count| count.parse().ok()).expect("the written bytes are counted")
+    };
+    let before = written_bytes();
+    for number in 0..COUNT {
+        run_all(&node, &[&format!("FT.CREATE i{number} PREFIX 1 {number}: SCHEMA title TEXT")]);
+    }
+    // The definitions alone take 20 KiB on average.
+    let average_bytes = (written_bytes() - before) / COUNT;
+    assert!(average_bytes < 4 << 10, "{average_bytes}");
+}
+
+#[test]
+fn node_without_a_quorum_starts_with_its_latest_definitions() {
+    let mut cluster = Cluster::start(1, 3, &ARGUMENTS);
+    create_indexes(&cluster.nodes[0]);
+    change_indexes(&cluster.nodes[0]);
+    let expected = definitions(&cluster.nodes[0]);
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes[0].restart();
+    assert_eq!(definitions(&cluster.nodes[0]), expected);
+}
+
+#[test]
 fn restore_creates_the_indexes_of_the_backup_or_of_the_target_time() {
     let dir = TempDir::new().expect("failed to create a temp directory");
     let path = |name: &str| dir.path().join(name).to_str().expect("the path is UTF-8").to_owned();

@@ -162,11 +162,16 @@ impl Accountant {
         bytes: usize,
         decoded_bytes: u64,
     ) -> quoris_engine::Result {
-        let total = self.cluster.view.topology().snapshot().len() + bytes;
-        let needed = total as u64 * TOPOLOGY_AMPLIFICATION + decoded_bytes;
         self.invalidate();
         let free = self.headroom().min(self.cluster.memory.peer_free_memory_min());
-        if needed <= free.max(SMALL_TOPOLOGY_BYTES * TOPOLOGY_AMPLIFICATION) {
+        let fits = |topology_bytes: usize| {
+            let needed = (topology_bytes + bytes) as u64 * TOPOLOGY_AMPLIFICATION + decoded_bytes;
+            needed <= free.max(SMALL_TOPOLOGY_BYTES * TOPOLOGY_AMPLIFICATION)
+        };
+        // The estimate can be too high, so only the exact size refuses a change.
+        if self.cluster.estimated_topology_bytes().is_some_and(fits)
+            || fits(self.cluster.view.topology().snapshot().len())
+        {
             Ok(())
         } else {
             Err(OUT_OF_MEMORY)

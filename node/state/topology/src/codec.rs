@@ -247,7 +247,6 @@ impl Topology {
         require(!self.nodes.keys().any(is_removed), "a removed node is still listed")?;
         let is_known = |voter| self.nodes.contains_key(voter);
         require(self.voters.iter().all(is_known), "a voter is unknown")?;
-        require(self.indexes.is_sorted(), "the indexes are not sorted")?;
         require(self.finished.len() <= FINISHED_JOBS_MAX, "too many finished migrations")?;
         self.find_migration_inconsistency().map_or(Ok(()), |error| require(false, error))
     }

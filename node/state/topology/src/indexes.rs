@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::change::ChangeError;
+use crate::shared_map::SharedMap;
 use crate::text::ByteString;
 
 /// The limit on the number of indexes.
@@ -16,15 +17,51 @@ pub(crate) const INDEXES_BYTES_MAX: usize = 4 << 20;
 /// The number of changes whose IDs are kept.
 const RECENT_CHANGES_MAX: usize = 256;
 
-/// One version of the cluster's indexes.
+/// A database, and a name in it.
+pub(crate) type Name = (u16, ByteString);
+
+/// One version of the cluster's indexes. It shares its records with the other versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "IndexesSnapshot", into = "IndexesSnapshot")]
 pub struct Indexes {
+    version: u64,
+    records: SharedMap<Name, IndexRecord>,
+    /// Each alias with the name of its index.
+    aliases: SharedMap<(Name, ByteString)>,
+    ids: SharedMap<u64, Name>,
+    /// The sum of [`IndexRecord::bytes`].
+    bytes: usize,
+    /// Oldest first.
+    recent_changes: Vec<u64>,
+}
+
+/// The serialized form of [`Indexes`].
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct IndexesSnapshot {
     version: u64,
     /// Sorted by database and name.
     records: Vec<IndexRecord>,
-    /// Oldest first.
     recent_changes: Vec<u64>,
+}
+
+impl From<Indexes> for IndexesSnapshot {
+    fn from(indexes: Indexes) -> Self {
+        IndexesSnapshot {
+            version: indexes.version,
+            records: indexes.records().cloned().collect(),
+            recent_changes: indexes.recent_changes,
+        }
+    }
+}
+
+impl From<IndexesSnapshot> for Indexes {
+    fn from(snapshot: IndexesSnapshot) -> Self {
+        let IndexesSnapshot { version, records, recent_changes } = snapshot;
+        let mut indexes = Indexes { version, recent_changes, ..Indexes::default() };
+        records.into_iter().for_each(|record| indexes.insert(record));
+        indexes
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,8 +98,8 @@ pub struct IndexChange {
 }
 
 impl IndexRecord {
-    fn key(&self) -> (u16, &[u8]) {
-        (self.db, &self.name.0)
+    fn alias_entries(&self) -> impl Iterator<Item = (Name, ByteString)> {
+        self.aliases.iter().map(|alias| ((self.db, alias.clone()), self.name.clone()))
     }
 
     /// Differs between any two records that give a query different meanings.
@@ -88,27 +125,41 @@ impl Indexes {
         self.version
     }
 
+    pub fn count(&self) -> usize {
+        self.records.len()
+    }
+
     /// All indexes, by database and name.
-    pub fn records(&self) -> &[IndexRecord] {
-        &self.records
+    pub fn records(&self) -> impl Iterator<Item = &IndexRecord> {
+        self.records.iter().map(|(_, record)| record)
     }
 
-    pub fn in_database(&self, db: u16) -> &[IndexRecord] {
-        let start = self.records.partition_point(|it| it.db < db);
-        &self.records[start..self.records.partition_point(|it| it.db <= db)]
+    pub fn in_database(&self, db: u16) -> impl Iterator<Item = &IndexRecord> {
+        in_scope(&self.records, Some(db))
     }
 
-    /// The indexes of one database, or of all.
-    pub fn in_scope(&self, db: Option<u16>) -> &[IndexRecord] {
-        db.map_or(&self.records, |db| self.in_database(db))
+    /// The IDs of what a flush of one database, or of all, removes.
+    pub fn ids_in_scope(&self, db: Option<u16>) -> impl Iterator<Item = u64> {
+        in_scope(&self.records, db).map(|record| record.id)
+    }
+
+    /// Iterates over the records that are new or changed in comparison with `other`, at a cost that
+    /// depends on their number. If a snapshot was loaded in between, these are all records.
+    pub fn records_not_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a IndexRecord> {
+        self.records.unshared(&other.records).map(|(_, record)| record)
     }
 
     /// Looks up an index by its name, or else by an alias.
     pub fn find(&self, db: u16, name: &[u8]) -> Option<&IndexRecord> {
-        match self.position_of((db, name)) {
-            Ok(position) => Some(&self.records[position]),
-            Err(_) => self.in_database(db).iter().find(|record| record.has_alias(name)),
-        }
+        lookup(&self.records, db, name).or_else(|| {
+            let mut aliases = self.aliases.seek(|(alias, _)| borrowed(alias) < (db, name));
+            let ((alias, target), ()) = aliases.next()?;
+            lookup(&self.records, db, &target.0).filter(|_| borrowed(alias) == (db, name))
+        })
+    }
+
+    pub fn contains(&self, id: u64) -> bool {
+        self.ids.seek(|other| *other < id).next().is_some_and(|(found, _)| *found == id)
     }
 
     /// Whether the change with this [ID](IndexChange::id) is among the most recent ones.
@@ -116,8 +167,22 @@ impl Indexes {
         self.recent_changes.contains(&id)
     }
 
-    fn position_of(&self, key: (u16, &[u8])) -> Result<usize, usize> {
-        self.records.binary_search_by(|record| record.key().cmp(&key))
+    /// Replaces the record with the same database and name.
+    fn insert(&mut self, record: IndexRecord) {
+        let name = (record.db, record.name.clone());
+        self.remove(&name);
+        record.alias_entries().for_each(|alias| self.aliases.insert(alias, ()));
+        self.ids.insert(record.id, name.clone());
+        self.bytes += record.bytes();
+        self.records.insert(name, record);
+    }
+
+    fn remove(&mut self, name: &Name) {
+        if let Some((_, record)) = self.records.remove(name).as_deref() {
+            record.alias_entries().for_each(|alias| _ = self.aliases.remove(&alias));
+            self.ids.remove(&record.id);
+            self.bytes -= record.bytes();
+        }
     }
 
     /// Returns the next version, or `None` if the change has already been applied.
@@ -129,15 +194,13 @@ impl Indexes {
             return Err(ChangeError::IndexConflict);
         }
         let mut next = self.clone();
-        next.records.retain(|record| !change.remove.contains(&record.id));
-        for record in change.set {
-            match next.position_of(record.key()) {
-                Ok(position) => next.records[position] = record,
-                Err(position) => next.records.insert(position, record),
+        for id in &change.remove {
+            if let Some((_, name)) = next.ids.remove(id).as_deref() {
+                next.remove(name);
             }
         }
-        let bytes: usize = next.records.iter().map(IndexRecord::bytes).sum();
-        if next.records.len() > INDEXES_MAX || bytes > INDEXES_BYTES_MAX {
+        change.set.into_iter().for_each(|record| next.insert(record));
+        if next.count() > INDEXES_MAX || next.bytes > INDEXES_BYTES_MAX {
             return Err(ChangeError::TooManyIndexes);
         }
         next.version += 1;
@@ -149,10 +212,22 @@ impl Indexes {
     pub(crate) fn is_initial(&self) -> bool {
         self.version == 0
     }
+}
 
-    pub(crate) fn is_sorted(&self) -> bool {
-        self.records.is_sorted_by(|previous, next| previous.key() < next.key())
-    }
+fn borrowed((db, name): &Name) -> (u16, &[u8]) {
+    (*db, &name.0)
+}
+
+pub(crate) fn lookup<'a, V>(map: &'a SharedMap<Name, V>, db: u16, name: &[u8]) -> Option<&'a V> {
+    let (found, value) = map.seek(|other| borrowed(other) < (db, name)).next()?;
+    (borrowed(found) == (db, name)).then_some(value)
+}
+
+/// Iterates over the values of one database, or of all.
+pub(crate) fn in_scope<V>(map: &SharedMap<Name, V>, db: Option<u16>) -> impl Iterator<Item = &V> {
+    map.seek(move |name| Some(name.0) < db)
+        .take_while(move |(name, _)| db.is_none_or(|db| name.0 == db))
+        .map(|(_, value)| value)
 }
 
 #[cfg(test)]
@@ -184,7 +259,7 @@ mod tests {
             indexes = indexes.changed(drop).unwrap().unwrap();
         }
         assert_eq!(indexes.changed(create), Err(ChangeError::IndexConflict));
-        assert_eq!(indexes.records(), []);
+        assert_eq!(indexes.count(), 0);
     }
 
     #[test]
@@ -195,6 +270,19 @@ mod tests {
         let find = |db, name: &str| indexes.find(db, name.as_bytes()).map(|it| it.id);
         let found = [find(0, "b"), find(2, "b"), find(2, "x"), find(0, "x"), find(1, "b")];
         assert_eq!(found, [Some(2), Some(1), Some(1), None, None]);
-        assert_eq!(indexes.in_database(2).len(), 2);
+        assert_eq!(indexes.in_database(2).count(), 2);
+    }
+
+    #[test]
+    fn replaced_and_removed_records_leave_nothing_behind() {
+        let set = vec![record(1, 0, "a", &["x", "y"]), record(2, 0, "b", &["z"])];
+        let first = Indexes::default().changed(IndexChange { set, ..Default::default() });
+        let (first, replacement) = (first.unwrap().unwrap(), record(3, 0, "a", &["z"]));
+        let (remove, set) = (vec![2], vec![replacement.clone()]);
+        let change = IndexChange { id: 1, base_version: 1, remove, set };
+        let second = first.changed(change).unwrap().unwrap();
+        assert_eq!(second, Indexes::from(IndexesSnapshot::from(second.clone())));
+        assert_eq!((second.find(0, b"x"), second.find(0, b"z")), (None, Some(&replacement)));
+        assert!(first.records_not_in(&second).map(|record| record.id).eq([1, 2]));
     }
 }

@@ -79,6 +79,7 @@ mod plan;
 pub mod recovery;
 mod routing;
 mod settings;
+mod shared_map;
 mod slot_map;
 pub mod survey;
 #[cfg(test)]

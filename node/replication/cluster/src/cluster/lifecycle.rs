@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use futures::future::join4;
 use quoris_bus::{Peers, Timing};
 use quoris_consensus::{
@@ -18,9 +19,10 @@ use crate::fitness::placement::Placement;
 use crate::fitness::{self, Fitness};
 use crate::gossip::{self, Gossip, GossipState};
 use crate::local::bootstrap_config::{
-    self, BootstrapConfig, BootstrapConfigError, RotationError, RotationStep,
+    BootstrapConfig, BootstrapConfigError, RotationError, RotationStep,
 };
 use crate::local::options::ClusterOptions;
+use crate::local::stored_topology::StoredTopology;
 use crate::local::versions::Versions;
 use crate::membership::Membership;
 use crate::peers::addresses::Addresses;
@@ -162,6 +164,7 @@ impl Cluster {
             clock: clock.clone(),
             event_log: event_log.clone(),
             meta: meta.clone(),
+            stored_topology: StoredTopology::new(meta.clone()),
             disk: env.disk.clone(),
             dir: env.data.path().to_owned(),
         }))
@@ -225,12 +228,14 @@ impl Cluster {
         env: GroupEnv,
     ) -> Result<(), GroupError> {
         let weak_self = Rc::downgrade(self);
-        let machine =
-            TopologyMachine::new(self.pending_proposals.clone(), move |topology, index| {
+        let machine = TopologyMachine::new(
+            self.pending_proposals.clone(),
+            move |topology, index, changes| {
                 if let Some(cluster) = weak_self.upgrade() {
-                    cluster.on_topology_applied(topology, index);
+                    cluster.on_topology_applied(topology, index, changes);
                 }
-            });
+            },
+        );
         let machine = Rc::new(RefCell::new(machine));
         let outcomes = self.pending_proposals.outcome_callback();
         let group = GroupHandle::start(self.group_options(timing), machine, outcomes, &env).await?;
@@ -302,11 +307,12 @@ impl Cluster {
     }
 
     /// Stores and adopts a topology that the topology group has applied up to `index`.
-    fn on_topology_applied(&self, topology: &Topology, index: LogIndex) {
+    fn on_topology_applied(&self, topology: &Topology, index: LogIndex, changes: Option<&[Bytes]>) {
         if self.view.is_stale_topology(topology, index) {
+            self.stored_topology.interrupt();
             return;
         }
-        self.store_topology(topology);
+        self.store_topology(topology, changes);
         self.view.set_polled_index(LogIndex::default());
         self.adopt_topology(topology);
     }
@@ -315,12 +321,19 @@ impl Cluster {
     /// readmit the users that were deleted in that time.
     pub fn store_polled_topology(&self) {
         if self.view.polled_index() > LogIndex::default() {
-            self.store_topology(&self.view.topology());
+            self.store_topology(&self.view.topology(), None);
+            self.stored_topology.interrupt();
         }
     }
 
-    fn store_topology(&self, topology: &Topology) {
-        if let Err(error) = bootstrap_config::store_topology(&self.meta, topology) {
+    /// Estimates the size of the encoded topology without encoding it. The result still counts what
+    /// recent changes have removed.
+    pub fn estimated_topology_bytes(&self) -> Option<usize> {
+        self.stored_topology.bytes().filter(|_| self.view.polled_index() == LogIndex::default())
+    }
+
+    fn store_topology(&self, topology: &Topology, changes: Option<&[Bytes]>) {
+        if let Err(error) = self.stored_topology.store(topology, changes) {
             tracing::warn!(%error, "failed to store the topology for the next start");
         }
     }

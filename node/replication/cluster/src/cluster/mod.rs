@@ -20,6 +20,7 @@ use crate::fitness::Fitness;
 use crate::fitness::drain::Drain;
 use crate::fitness::placement::Placement;
 use crate::gossip::Gossip;
+use crate::local::stored_topology::StoredTopology;
 use crate::local::versions::Versions;
 use crate::membership::Membership;
 use crate::peers::addresses::Addresses;
@@ -68,6 +69,7 @@ pub struct Cluster {
     pub(crate) clock: Rc<dyn Clock>,
     pub(crate) event_log: Rc<dyn EventLog>,
     pub(crate) meta: Arc<Meta>,
+    stored_topology: StoredTopology,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
 }

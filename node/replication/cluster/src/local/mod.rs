@@ -4,4 +4,5 @@
 pub(crate) mod bootstrap_config;
 pub(crate) mod identity;
 pub(crate) mod options;
+pub(crate) mod stored_topology;
 pub(crate) mod versions;

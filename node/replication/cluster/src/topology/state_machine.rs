@@ -8,6 +8,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use quoris_consensus::{
     BufferLoader, Committed, OutcomeCallback, SnapshotLoader, SnapshotProgress, StateMachine,
 };
@@ -54,7 +55,7 @@ impl PendingProposals {
     }
 }
 
-type ChangeCallback = Box<dyn Fn(&Topology, LogIndex)>;
+type ChangeCallback = Box<dyn Fn(&Topology, LogIndex, Option<&[Bytes]>)>;
 
 /// Applies the topology group's log.
 pub struct TopologyMachine {
@@ -63,27 +64,32 @@ pub struct TopologyMachine {
     pending: PendingProposals,
     /// The topology has changed since `on_change` was last called.
     is_dirty: bool,
+    /// The entries that have changed it since then. `None` before the first call.
+    changes: Option<Vec<Bytes>>,
     on_change: ChangeCallback,
 }
 
 impl TopologyMachine {
-    /// Creates an empty state machine. `on_change` is called with the topology and the applied
-    /// index after a change, and must not call back into the group.
+    /// Creates an empty state machine. After a change, `on_change` is called with the topology, the
+    /// applied index, and the entries that lead there from the previous call, if any do. It must not
+    /// call back into the group.
     pub fn new(
         pending: PendingProposals,
-        on_change: impl Fn(&Topology, LogIndex) + 'static,
+        on_change: impl Fn(&Topology, LogIndex, Option<&[Bytes]>) + 'static,
     ) -> Self {
         Self {
             topology: Topology::unformed(),
             applied: None,
             pending,
             is_dirty: false,
+            changes: None,
             on_change: Box::new(on_change),
         }
     }
 
-    fn report_change(&self) {
-        (self.on_change)(&self.topology, self.applied.map(|it| it.index).unwrap_or_default());
+    fn report_change(&mut self) {
+        let index = self.applied.map(|it| it.index).unwrap_or_default();
+        (self.on_change)(&self.topology, index, self.changes.replace(Vec::new()).as_deref());
     }
 }
 
@@ -101,7 +107,12 @@ impl StateMachine for TopologyMachine {
         });
         let outcome = self.topology.apply(change);
         self.applied = Some(entry.position);
-        self.is_dirty |= matches!(outcome, ChangeOutcome::Applied { .. });
+        if matches!(outcome, ChangeOutcome::Applied { .. }) {
+            self.is_dirty = true;
+            if let Some(changes) = &mut self.changes {
+                changes.push(entry.payload.clone());
+            }
+        }
         if let Some(tag) = entry.tag {
             self.pending.complete(tag, Ok(outcome));
         }
@@ -137,6 +148,7 @@ impl StateMachine for TopologyMachine {
             .expect("the loader was created by this state machine");
         self.topology = Topology::restore(&loaded.0)?;
         self.applied = position;
+        self.changes = None;
         self.report_change();
         Ok(())
     }
@@ -148,7 +160,6 @@ mod tests {
     use std::cell::RefCell;
     use std::rc::Rc;
 
-    use bytes::Bytes;
     use quoris_consensus::Stamp;
     use quoris_topology::{ChangeError, Epoch};
 
@@ -168,7 +179,7 @@ mod tests {
         let pending = PendingProposals::default();
         let seen = Rc::new(RefCell::new(Vec::new()));
         let epochs = Rc::clone(&seen);
-        let machine = TopologyMachine::new(pending.clone(), move |topology, _| {
+        let machine = TopologyMachine::new(pending.clone(), move |topology, _, _| {
             epochs.borrow_mut().push(topology.epoch());
         });
         (machine, pending, seen)

@@ -173,7 +173,7 @@ impl Server {
         }
         let topology = self.gateway.cluster.view.topology();
         if let version @ 1.. = topology.indexes().version() {
-            let records = serde_json::to_string(topology.indexes().records());
+            let records = serde_json::to_string(&Vec::from_iter(topology.indexes().records()));
             let records = records.expect("the records are part of the serialized topology");
             text.extend(format!("indexes {version} {records}\n").into_bytes());
         }

@@ -134,8 +134,8 @@ impl Runner<'_> {
             return Err(self.wait_for_task(&TOPOLOGY, read_topology(Rc::clone(gateway))));
         };
         let topology = gateway.cluster.view.topology();
-        let records = scopes.iter().flat_map(|scope| topology.indexes().in_scope(*scope));
-        let ids: Vec<_> = records.map(|record| record.id).collect();
+        let ids: Vec<_> =
+            scopes.iter().flat_map(|scope| topology.indexes().ids_in_scope(*scope)).collect();
         if !(is_current || ids.is_empty()) {
             return Err(Refusal::Reject(node_error::FLUSH_WITHOUT_QUORUM));
         }

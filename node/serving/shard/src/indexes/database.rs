@@ -24,11 +24,20 @@ pub(super) struct DatabaseIndexes {
     db: u16,
     /// By the ID of their records.
     indexes: BTreeMap<u64, LocalIndex>,
-    by_prefix: BTreeMap<Vec<u8>, Vec<u64>>,
-    prefix_lengths: BTreeSet<usize>,
+    by_prefix: BTreeMap<Vec<u8>, BTreeSet<u64>>,
+    /// The number of prefixes of each length.
+    prefix_lengths: BTreeMap<usize, usize>,
     /// The scan that builds the indexes in [`Phase::Scanning`].
     scan: Option<DocumentCursor>,
     summary: Summary,
+}
+
+/// The difference between two versions of a database's definitions.
+#[derive(Default)]
+pub(super) struct DefinitionChanges {
+    pub removed: Vec<u64>,
+    /// By ID. An index that exists is kept.
+    pub set: BTreeMap<u64, Arc<Definition>>,
 }
 
 /// What each write and each search need to know about all indexes, of which there may be thousands.
@@ -38,6 +47,8 @@ struct Summary {
     with_backlog: BTreeSet<u64>,
     /// The indexes that are being built, or have failed.
     incomplete: BTreeSet<u64>,
+    /// The indexes that need periodic checks.
+    large: BTreeSet<u64>,
 }
 
 impl Summary {
@@ -45,12 +56,14 @@ impl Summary {
         self.totals = self.totals.combine(local.totals(resources), usize::add);
         self.with_backlog.extend(local.has_backlog().then_some(local.id));
         self.incomplete.extend((local.phase != Phase::Ready).then_some(local.id));
+        self.large.extend(local.is_large(resources).then_some(local.id));
     }
 
     fn remove(&mut self, local: &LocalIndex, resources: &Resources) {
         self.totals = self.totals.combine(local.totals(resources), usize::sub);
         self.with_backlog.remove(&local.id);
         self.incomplete.remove(&local.id);
+        self.large.remove(&local.id);
     }
 }
 
@@ -60,7 +73,7 @@ impl DatabaseIndexes {
             db,
             indexes: BTreeMap::new(),
             by_prefix: BTreeMap::new(),
-            prefix_lengths: BTreeSet::new(),
+            prefix_lengths: BTreeMap::new(),
             scan: None,
             summary: Summary::default(),
         }
@@ -125,31 +138,33 @@ impl DatabaseIndexes {
     }
 
     pub fn check(&mut self, resources: &Resources) {
-        self.change_all(
-            resources,
-            |local| local.is_large(resources),
-            |local| local.check(resources),
-        );
+        for id in self.summary.large.clone() {
+            self.change(id, resources, |local| local.check(resources));
+        }
     }
 
-    /// Drops the indexes that are not in `definitions`, and creates the missing ones. Returns
-    /// whether any remain. `have_fit` is set if the missing ones are older than the loaded data.
-    pub fn set_definitions(
+    /// Drops and creates indexes, and returns whether any remain. `have_fit` is set if the new ones are
+    /// older than the loaded data.
+    pub fn change_definitions(
         &mut self,
         engine: &Engine,
         resources: &Resources,
-        definitions: BTreeMap<u64, Arc<Definition>>,
+        changes: DefinitionChanges,
         have_fit: bool,
     ) -> bool {
-        for (_, local) in self.indexes.extract_if(.., |id, _| !definitions.contains_key(id)) {
+        let mut have_prefixes_changed = false;
+        for id in changes.removed {
+            let Some(local) = self.indexes.remove(&id) else { continue };
+            for prefix in local.index().definition().prefixes() {
+                have_prefixes_changed |= self.remove_prefix(prefix, id);
+            }
             self.summary.remove(&local, resources);
             local.release(resources);
         }
         let (keyspace, was_empty) = (engine.keyspace(), self.indexes.is_empty());
-        self.by_prefix.clear();
-        for (id, definition) in definitions {
+        for (id, definition) in changes.set {
             for prefix in definition.prefixes() {
-                self.by_prefix.entry(prefix.clone()).or_default().push(id);
+                have_prefixes_changed |= self.add_prefix(prefix, id);
             }
             self.indexes.entry(id).or_insert_with(|| {
                 let local = LocalIndex::new(
@@ -163,15 +178,38 @@ impl DatabaseIndexes {
                 local
             });
         }
-        self.prefix_lengths = self.by_prefix.keys().map(Vec::len).collect();
         match keyspace.try_database(self.db) {
             Some(database) if self.indexes.is_empty() => database.remove_change_feed(),
-            Some(database) if was_empty || database.has_change_feed() => {
+            Some(database) if was_empty || have_prefixes_changed && database.has_change_feed() => {
                 database.follow_changes(self.by_prefix.keys().map(Vec::as_slice));
             }
             _ => {}
         }
         !self.indexes.is_empty()
+    }
+
+    /// Returns whether no index had the prefix.
+    fn add_prefix(&mut self, prefix: &[u8], id: u64) -> bool {
+        let ids = self.by_prefix.entry(prefix.to_vec()).or_default();
+        let is_new = ids.is_empty();
+        ids.insert(id);
+        *self.prefix_lengths.entry(prefix.len()).or_default() += usize::from(is_new);
+        is_new
+    }
+
+    /// Returns whether it was the last index with the prefix.
+    fn remove_prefix(&mut self, prefix: &[u8], id: u64) -> bool {
+        let was_last =
+            self.by_prefix.get_mut(prefix).is_some_and(|ids| ids.remove(&id) && ids.is_empty());
+        if was_last {
+            self.by_prefix.remove(prefix);
+            let count = self.prefix_lengths.entry(prefix.len()).or_default();
+            *count -= 1;
+            if *count == 0 {
+                self.prefix_lengths.remove(&prefix.len());
+            }
+        }
+        was_last
     }
 
     pub fn release(self, resources: &Resources) {
@@ -197,7 +235,7 @@ impl DatabaseIndexes {
     /// The IDs of the indexes that cover a key. One can appear twice.
     fn covering(&self, key: &[u8]) -> impl Iterator<Item = u64> {
         let lengths = self.prefix_lengths.range(..=key.len());
-        lengths.filter_map(|len| self.by_prefix.get(&key[..*len])).flatten().copied()
+        lengths.filter_map(|(len, _)| self.by_prefix.get(&key[..*len])).flatten().copied()
     }
 
     /// Whether a key is in an index whose backlog is long.

@@ -35,14 +35,14 @@ use quoris_cluster::Cluster;
 use quoris_engine::{Engine, SlotSet};
 use quoris_env::{Env, SearchLimits, Transport, next_tick};
 use quoris_search::{Definition, Index};
-use quoris_topology::{IndexRecord, Synonym};
+use quoris_topology::{IndexRecord, Indexes, Synonym};
 use tokio::sync::{Notify, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 use self::caches::IndexCaches;
 pub use self::crashes::CrashedIndexes;
-use self::database::DatabaseIndexes;
+use self::database::{DatabaseIndexes, DefinitionChanges};
 use self::local::{LocalIndex, Totals};
 use self::resources::Resources;
 pub use self::workers::Workers;
@@ -150,7 +150,7 @@ pub(crate) struct SearchIndexes {
     /// The parsed records, by revision.
     definitions: RefCell<BTreeMap<u64, Arc<Definition>>>,
     /// The version of the topology's indexes that `databases` reflects.
-    version: Cell<u64>,
+    followed: RefCell<Indexes>,
     databases: RefCell<BTreeMap<u16, DatabaseIndexes>>,
     /// The keys in the change feeds and their bytes, when the state was last committed.
     feed_size: Cell<(usize, usize)>,
@@ -181,7 +181,7 @@ impl SearchIndexes {
         let IndexLinks { engine, cluster, clients, steps, host, accountant, lazy_free } = links;
         Rc::new_cyclic(|owner| SearchIndexes {
             definitions: RefCell::default(),
-            version: Cell::new(0),
+            followed: RefCell::default(),
             databases: RefCell::default(),
             feed_size: Cell::default(),
             stats: Cell::default(),
@@ -224,8 +224,8 @@ impl SearchIndexes {
         let topology = self.cluster.view.topology();
         let (indexes, mut stats) = (topology.indexes(), self.stats.get());
         // A build counts before its first step, which waits until the data is loaded.
-        if self.version.get() != indexes.version() {
-            stats.building = indexes.records().len();
+        if self.followed.borrow().version() != indexes.version() {
+            stats.building = indexes.count();
         }
         stats
     }
@@ -261,7 +261,7 @@ impl SearchIndexes {
         let (mut topology, mut checked_at) = (self.cluster.view.changes(), Instant::now());
         loop {
             topology.mark_unchanged();
-            let has_indexes = !self.cluster.view.topology().indexes().records().is_empty();
+            let has_indexes = self.cluster.view.topology().indexes().count() > 0;
             let is_active =
                 has_indexes || !self.is_empty.get() || !self.resources.caches.is_empty();
             let mut has_more = false;
@@ -505,7 +505,7 @@ impl SearchIndexes {
     /// Frees all indexes, together with the keys that a snapshot is about to replace.
     pub(crate) fn discard(&self) {
         self.databases.take().into_values().for_each(|database| database.release(&self.resources));
-        self.version.set(0);
+        self.followed.take();
         self.is_restoring.set(true);
         self.publish(&BTreeMap::new());
         self.has_work.notify_one();
@@ -514,25 +514,40 @@ impl SearchIndexes {
     fn follow_topology(&self, databases: &mut BTreeMap<u16, DatabaseIndexes>, engine: &Engine) {
         let topology = self.cluster.view.topology();
         let indexes = topology.indexes();
-        if self.version.replace(indexes.version()) == indexes.version() {
+        if self.followed.borrow().version() == indexes.version() {
             return;
         }
-        let mut wanted: BTreeMap<_, _> =
-            databases.keys().map(|db| (*db, BTreeMap::new())).collect();
-        for record in indexes.records() {
+        let previous = self.followed.replace(indexes.clone());
+        let (mut changes, mut revisions) =
+            (BTreeMap::<_, DefinitionChanges>::new(), BTreeSet::new());
+        for record in indexes.records_not_in(&previous) {
+            revisions.insert(record.revision());
             match self.definition(record) {
-                Ok(it) => drop(wanted.entry(record.db).or_default().insert(record.id, it)),
+                Ok(it) => drop(changes.entry(record.db).or_default().set.insert(record.id, it)),
                 Err(error) => tracing::error!(%error, "failed to parse the definition of an index"),
             }
         }
-        let revisions: BTreeSet<_> = indexes.records().iter().map(IndexRecord::revision).collect();
-        self.definitions.borrow_mut().retain(|revision, _| revisions.contains(revision));
-        for (db, definitions) in wanted {
+        let mut definitions = self.definitions.borrow_mut();
+        for record in previous.records_not_in(indexes) {
+            if !revisions.contains(&record.revision()) {
+                definitions.remove(&record.revision());
+            }
+            if !indexes.contains(record.id) {
+                changes.entry(record.db).or_default().removed.push(record.id);
+            }
+        }
+        // A command may have parsed a record of a version that was never followed.
+        if definitions.len() > indexes.count() {
+            let current: BTreeSet<_> = indexes.records().map(IndexRecord::revision).collect();
+            definitions.retain(|revision, _| current.contains(revision));
+        }
+        drop(definitions);
+        for (db, changes) in changes {
             let database = databases.entry(db).or_insert_with(|| DatabaseIndexes::new(db));
-            if !database.set_definitions(
+            if !database.change_definitions(
                 engine,
                 &self.resources,
-                definitions,
+                changes,
                 self.is_restoring.get(),
             ) {
                 databases.remove(&db);

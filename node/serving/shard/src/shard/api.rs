@@ -279,7 +279,7 @@ impl Shard {
     pub fn has_data(&self) -> bool {
         self.key_count() > 0
             || self.scripting_stats().libraries > 0
-            || !self.cluster.view.topology().indexes().records().is_empty()
+            || self.cluster.view.topology().indexes().ids_in_scope(None).next().is_some()
     }
 }
 

@@ -55,10 +55,9 @@ use sha2::{Digest, Sha256};
 
 use self::keyring::Keyring;
 pub use self::keyring::{RotationError, RotationStep};
+use crate::local::stored_topology::StoredTopology;
 
 const FILE_NAME: &str = "bootstrap.json";
-/// Metadata key of the newest topology that this node has seen.
-const TOPOLOGY_KEY: &[u8] = b"cluster/topology";
 const FORMAT_VERSION: u32 = 1;
 /// Metadata key of the configured address at the time the topology was last up to date.
 const LOCAL_ADDRESS_KEY: &[u8] = b"node/local-address";
@@ -164,7 +163,7 @@ impl BootstrapConfig {
             let node_id = node_id_of(data);
             let plan =
                 Plan { cluster_version: data.version(), ..standalone_plan(node_id, address)? };
-            let stored = stored_topology(meta).and_then(|stored| stored.cluster_id());
+            let stored = StoredTopology::load(meta).and_then(|stored| stored.cluster_id());
             if let Some(cluster) = stored.filter(|cluster| *cluster != plan.cluster_id) {
                 let reason =
                     format!("missing, although this node is a member of cluster {cluster}");
@@ -280,28 +279,16 @@ impl BootstrapConfig {
     /// Returns the topology to use until the topology group applies a newer one: the last one this
     /// node stored or, if there is none, the plan's.
     pub fn initial_topology(&self, meta: &Meta) -> Topology {
-        let stored = stored_topology(meta)
+        let stored = StoredTopology::load(meta)
             .filter(|stored| stored.cluster_id() == Some(self.plan.cluster_id));
         stored.unwrap_or_else(|| Topology::from_plan(&self.plan))
     }
-}
-
-fn stored_topology(meta: &Meta) -> Option<Topology> {
-    meta.get(TOPOLOGY_KEY).and_then(|bytes| Topology::restore(&bytes).ok())
 }
 
 /// Whether this standalone node is known to be a member that lost its data directory. Its keys have
 /// never reached its cluster.
 pub fn is_wiped_member(meta: &Meta) -> bool {
     meta.get(WIPED_MEMBER_KEY).is_some()
-}
-
-/// Stores a topology for the next start. It is only a hint, so it is not synced.
-///
-/// # Errors
-/// If the metadata cannot be written.
-pub fn store_topology(meta: &Meta, topology: &Topology) -> Result<(), MetaError> {
-    meta.put(TOPOLOGY_KEY, &topology.snapshot())
 }
 
 /// Whether the node knows that its cluster has removed it.

@@ -14,7 +14,7 @@ pub(super) const SECTION: Section = Section {
 
 fields! { FIELDS:
     "search_number_of_indexes" =>
-        |cx| cx.server.gateway.cluster.view.topology().indexes().records().len(),
+        |cx| cx.server.gateway.cluster.view.topology().indexes().count(),
     "search_used_memory_indexes" => |cx| cx.server.shard.index_stats().memory_bytes,
     "quoris_search_backlog_keys" => |cx| cx.server.shard.index_stats().backlog_keys,
     "quoris_search_building_indexes" => |cx| cx.server.shard.index_stats().building,

@@ -222,9 +222,8 @@ fn drop_index(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
             emptied = Some(coordinator::delete_documents(cx, &call).await.map_err(rename)?);
         }
         commit(cx.server, |indexes| {
-            let exists = |id| indexes.in_database(call.db).iter().any(|record| record.id == id);
             let id = match emptied {
-                Some(id) if exists(id) => id,
+                Some(id) if indexes.contains(id) => id,
                 Some(_) => find(cx, &call, indexes, name).and(Err(coordinator::REPLACED))?,
                 None => find(cx, &call, indexes, name)?.id,
             };
@@ -383,7 +382,7 @@ fn list(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     defer(cx, args, async |cx, call| {
         catch_up(cx).await?;
         let topology = cx.gateway.cluster.view.topology();
-        let records = topology.indexes().in_database(call.db).iter();
+        let records = topology.indexes().in_database(call.db);
         let records = records.filter(|record| is_visible(cx, &call, record));
         let names: Vec<_> = records.map(|record| &record.name.0).collect();
         cx.reply(|reply| {
@@ -410,7 +409,7 @@ fn list_aliases(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Resu
 
 fn write_definitions(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     let (topology, call) = (cx.gateway.cluster.view.topology(), Call::new(0, args.from(0)));
-    let records = topology.indexes().records().iter();
+    let records = topology.indexes().records();
     let records: Vec<_> = records.filter(|record| is_visible(cx, &call, record)).collect();
     reply.array(records.len());
     for IndexRecord { db, name, arguments, aliases, synonyms, .. } in records {

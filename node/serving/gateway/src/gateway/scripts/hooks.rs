@@ -174,7 +174,7 @@ impl ScriptHooks for NodeScriptHooks {
     fn check_flush(&self, db: Option<u16>) -> Result {
         let has_indexes = self.script.borrow().as_ref().is_some_and(|it| {
             it.gateway.flushes_all_shards(&it.session)
-                && !it.gateway.cluster.view.topology().indexes().in_scope(db).is_empty()
+                && it.gateway.cluster.view.topology().indexes().ids_in_scope(db).next().is_some()
         });
         if has_indexes { Err(node_error::FLUSH_IN_SCRIPT) } else { Ok(()) }
     }
