@@ -8,6 +8,7 @@
 //! role <name> <rules>
 //! user <name> <rules>
 //! indexes <version of the search indexes, if it is not 0> <their records as JSON>
+//! dictionaries <the same version> <the spelling dictionaries as JSON, if there are any>
 //! ```
 //!
 //! A restore never locks the operator out, never removes the password of the `default` user, and
@@ -18,7 +19,7 @@ use std::{cmp::max_by_key, collections::BTreeMap, mem::take, time::Duration};
 
 use quoris_config::{Config, table::lookup};
 use quoris_resp::Reply;
-use quoris_topology::IndexRecord;
+use quoris_topology::{Dictionary, IndexRecord};
 
 use crate::{
     connect::{Connection, connection::ReplyExt as _, retry},
@@ -49,6 +50,7 @@ pub struct ClusterConfig {
     pub users: Rules,
     indexes_version: u64,
     pub indexes: Vec<IndexRecord>,
+    pub dictionaries: Vec<Dictionary>,
 }
 
 impl ClusterConfig {
@@ -71,6 +73,7 @@ impl ClusterConfig {
                     config.indexes_version = str::from_utf8(&name).ok()?.parse().ok()?;
                     config.indexes = serde_json::from_slice(&rest).ok()?;
                 }
+                b"dictionaries" => config.dictionaries = serde_json::from_slice(&rest).ok()?,
                 _ => return None,
             }
         }
@@ -93,6 +96,10 @@ impl ClusterConfig {
             let records = serde_json::to_vec(&self.indexes).expect("the records were JSON before");
             push_line("indexes", self.indexes_version.to_string().as_bytes(), &records);
         }
+        if !self.dictionaries.is_empty() {
+            let json = serde_json::to_vec(&self.dictionaries).expect("they were JSON before");
+            push_line("dictionaries", self.indexes_version.to_string().as_bytes(), &json);
+        }
         text
     }
 
@@ -105,6 +112,7 @@ impl ClusterConfig {
             settings.append(&mut first.settings);
             let latest = max_by_key(&mut first, &mut next, |it| it.indexes_version);
             let (indexes_version, indexes) = (latest.indexes_version, take(&mut latest.indexes));
+            let dictionaries = take(&mut latest.dictionaries);
             let (mut newer, older) =
                 if next.version > first.version { (next, first) } else { (first, next) };
             if newer.version == older.version {
@@ -112,7 +120,7 @@ impl ClusterConfig {
                 newer.roles = older.roles.into_iter().chain(newer.roles).collect();
                 newer.users = older.users.into_iter().chain(newer.users).collect();
             }
-            Self { settings, indexes_version, indexes, ..newer }
+            Self { settings, indexes_version, indexes, dictionaries, ..newer }
         })
     }
 

@@ -1,9 +1,9 @@
-//! Restores the definitions of search indexes.
+//! Restores the definitions of search indexes, and the spelling dictionaries.
 
 use std::time::Duration;
 
 use quoris_diagnostics::status::{BUILDING_INDEXES, FAILED_INDEXES};
-use quoris_topology::IndexRecord;
+use quoris_topology::{Dictionary, IndexRecord};
 use tokio::time::sleep;
 
 use crate::{
@@ -19,17 +19,18 @@ use crate::{
 const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Creates the indexes and their aliases, and waits until every leader can search in them.
+/// Creates the indexes, aliases and dictionaries, and waits until every leader can search.
 pub async fn restore(
     records: &[IndexRecord],
+    dictionaries: &[Dictionary],
     target: &mut Writer,
     progress: &mut Progress,
 ) -> CliResult {
-    if records.is_empty() {
+    if records.is_empty() && dictionaries.is_empty() {
         return Ok(());
     }
     progress.step("building the search indexes");
-    create_and_build(&from_records(records), target).await.map_err(|error| {
+    create_and_build(&from_records(records, dictionaries), target).await.map_err(|error| {
         CliError::unfinished(format!("the keys are restored, but not all search indexes: {error}"))
     })
 }

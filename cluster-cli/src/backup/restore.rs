@@ -88,7 +88,8 @@ pub async fn run(args: &Restore, connector: &Connector) -> CliResult {
         writer.send_with_retry(vec![request]).await.map_err(incomplete_error)?;
     }
     let records = config.map_or(&[][..], |config| &config.indexes);
-    let index_check = indexes::restore(records, &mut writer, &mut progress).await;
+    let dictionaries = config.map_or(&[][..], |config| &config.dictionaries);
+    let index_check = indexes::restore(records, dictionaries, &mut writer, &mut progress).await;
     // Indexes need memory too.
     let eviction_check = check_evictions(&initial_status, &mut writer).await;
     progress.finish();

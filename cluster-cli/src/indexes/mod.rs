@@ -1,5 +1,6 @@
 //! Reads and creates the definitions of search indexes, on Quoris or Redis. They are in no RDB file,
-//! so `restore`, `import` and `export` copy them separately from the keys.
+//! so `restore`, `import` and `export` copy them separately from the keys. A spelling dictionary is
+//! handled as an [`Index`] that has only words. Redis cannot list its dictionaries.
 
 mod definition;
 mod info;
@@ -12,7 +13,7 @@ use std::{
 
 use quoris_diagnostics::status::{info_number, parse_info};
 use quoris_resp::Reply;
-use quoris_topology::{IndexRecord, Synonym};
+use quoris_topology::{Dictionary, IndexRecord, Synonym};
 use quoris_types::ReplyCode;
 
 use self::definition::Definition;
@@ -27,6 +28,9 @@ use crate::{
 };
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// This many words of the maximum length fit into one change of the topology.
+const WORDS_PER_COMMAND: usize = 500;
 
 /// See [`IndexServer::validate`].
 const PROBE_FIELD: &str = "quoris-end-of-schema";
@@ -44,6 +48,7 @@ pub type Answer<T = ()> = CliResult<Result<T, Refused>>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IndexName {
+    is_dictionary: bool,
     db: u16,
     name: Vec<u8>,
 }
@@ -51,13 +56,14 @@ pub struct IndexName {
 impl IndexName {
     /// The name in the target of a copy.
     pub fn mapped(&self, selection: &Selection) -> IndexName {
-        IndexName { db: selection.map_database(self.db), name: self.name.clone() }
+        IndexName { db: selection.map_database(self.db), ..self.clone() }
     }
 }
 
 impl fmt::Display for IndexName {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "search index {}", self.name.escape_ascii())?;
+        let kind = if self.is_dictionary { "spelling dictionary" } else { "search index" };
+        write!(out, "{kind} {}", self.name.escape_ascii())?;
         if self.db == 0 { Ok(()) } else { write!(out, " of database {}", self.db) }
     }
 }
@@ -68,12 +74,17 @@ pub struct Index {
     arguments: Arguments,
     aliases: BTreeSet<Vec<u8>>,
     synonyms: Synonyms,
+    /// Empty unless it is a dictionary.
+    words: BTreeSet<Vec<u8>>,
 }
 
 impl Index {
     /// The index that covers the same keys in the target of a copy. `None` if `--rename` moves only
     /// some keys out of a prefix.
     pub fn mapped(self, selection: &Selection) -> Option<Index> {
+        if !self.words.is_empty() {
+            return Some(self);
+        }
         let Some(definition) = Definition::parse(&self.arguments) else {
             return selection.keeps_names().then_some(self);
         };
@@ -87,7 +98,7 @@ pub type Indexes = BTreeMap<IndexName, Index>;
 /// For each index that cannot be copied, the reason.
 pub type Refusals = BTreeMap<IndexName, String>;
 
-pub fn from_records(records: &[IndexRecord]) -> Indexes {
+pub fn from_records(records: &[IndexRecord], dictionaries: &[Dictionary]) -> Indexes {
     let convert = |record: &IndexRecord| {
         let arguments = record.arguments.iter().map(|it| it.0.clone()).collect();
         let aliases = record.aliases.iter().map(|it| it.0.clone()).collect();
@@ -97,11 +108,18 @@ pub fn from_records(records: &[IndexRecord]) -> Indexes {
             .map(|Synonym(word, group)| (group.0.clone(), word.0.clone()))
             .collect();
         (
-            IndexName { db: record.db, name: record.name.0.clone() },
-            Index { arguments, aliases, synonyms },
+            IndexName { is_dictionary: false, db: record.db, name: record.name.0.clone() },
+            Index { arguments, aliases, synonyms, ..Index::default() },
         )
     };
-    records.iter().map(convert).collect()
+    let dictionaries = dictionaries
+        .iter()
+        .map(|it| dictionary(it.db, it.name.0.clone(), it.words().map(<[u8]>::to_vec).collect()));
+    records.iter().map(convert).chain(dictionaries).collect()
+}
+
+fn dictionary(db: u16, name: Vec<u8>, words: BTreeSet<Vec<u8>>) -> (IndexName, Index) {
+    (IndexName { is_dictionary: true, db, name }, Index { words, ..Index::default() })
 }
 
 /// The indexes of a server.
@@ -163,31 +181,54 @@ impl IndexServer {
         let mut catalog = Catalog::default();
         for item in reply.items() {
             if self.is_quoris {
-                let (name, index) = parse_definition(item).ok_or_else(|| {
-                    let server = self.connection.endpoint();
-                    CliError::aborted(format!("{server} sent a malformed reply to FT._DEFINITIONS"))
-                })?;
+                let (name, index) =
+                    parse_definition(item).ok_or_else(|| self.malformed_listing())?;
                 catalog.indexes.insert(name, index);
             } else if let Some(name) = item.as_bytes() {
                 self.describe(name, &mut catalog).await?;
             }
         }
+        if self.is_quoris {
+            catalog.indexes.extend(self.list_dictionaries().await?);
+        }
         Ok(Ok(catalog))
     }
 
-    /// The number of indexes of Quoris, including those that [`IndexServer::list`] omits because the
-    /// user may not read their keys.
+    /// Asks a Quoris node. One that refuses is of a release without dictionaries.
+    async fn list_dictionaries(&mut self) -> CliResult<Indexes> {
+        let reply = self.call(0, &[b"FT._DEFINITIONS", b"DICTIONARIES"]).await?;
+        let parse = |item: &Reply| {
+            let [db, name, words] = item.items() else { return None };
+            let (db, name) = (db.as_integer()?.try_into().ok()?, name.as_bytes()?.to_vec());
+            Some(dictionary(db, name, strings(words).collect()))
+        };
+        reply
+            .iter()
+            .flat_map(Reply::items)
+            .map(parse)
+            .collect::<Option<_>>()
+            .ok_or_else(|| self.malformed_listing())
+    }
+
+    fn malformed_listing(&self) -> CliError {
+        let server = self.connection.endpoint();
+        CliError::aborted(format!("{server} sent a malformed reply to FT._DEFINITIONS"))
+    }
+
+    /// The number of indexes and dictionaries of Quoris, including the indexes that [`IndexServer::list`]
+    /// omits because the user may not read their keys.
     pub async fn count(&mut self) -> CliResult<usize> {
         if !self.is_quoris {
             return Ok(0);
         }
         let info = self.call(0, &[b"INFO", b"search"]).await?.map(|reply| parse_info(&reply));
-        Ok(info.ok().and_then(|info| info_number(&info, "search_number_of_indexes")).unwrap_or(0))
+        let indexes = info.ok().and_then(|info| info_number(&info, "search_number_of_indexes"));
+        Ok(indexes.unwrap_or(0) + self.list_dictionaries().await?.len())
     }
 
     /// Adds an index of Redis, which has them only in database 0.
     async fn describe(&mut self, name: &[u8], catalog: &mut Catalog) -> CliResult {
-        let key = IndexName { db: 0, name: name.to_vec() };
+        let key = IndexName { is_dictionary: false, db: 0, name: name.to_vec() };
         let arguments = match self.call(0, &[b"FT.INFO", name]).await? {
             Ok(reply) => info::to_arguments(&reply).map_err(|error| error.to_string()),
             Err(Refused(error)) if is_missing_index(&error) => return Ok(()),
@@ -201,8 +242,9 @@ impl IndexServer {
             Err(Refused(error)) if is_unknown_command(&error) => Ok(Synonyms::new()),
             Err(Refused(error)) => Err(format!("FT.SYNDUMP: {error}")),
         };
-        match arguments.and_then(|arguments| Ok(Index { arguments, aliases, synonyms: synonyms? }))
-        {
+        match arguments.and_then(|arguments| {
+            Ok(Index { arguments, aliases, synonyms: synonyms?, ..Index::default() })
+        }) {
             Ok(index) => drop(catalog.indexes.insert(key, index)),
             Err(reason) => drop(catalog.unreadable.insert(key, reason)),
         }
@@ -226,6 +268,9 @@ impl IndexServer {
                 0 if existing.contains(name) => existing.fields_to_add(name, index).map(drop),
                 0 => Ok(()),
             });
+        }
+        if name.is_dictionary {
+            return Ok(self.call(name.db, &[b"FT.DICTDUMP", &name.name]).await?.map(drop));
         }
         let arguments = [&index.arguments[..], &[PROBE_FIELD.into()]].concat();
         let error = self.create(name, arguments).await?.err();
@@ -256,7 +301,9 @@ impl IndexServer {
             let has_outdated_synonyms =
                 previous.get(name).is_some_and(|old| !old.synonyms.is_subset(&index.synonyms));
             let exists = before.contains(name);
-            let answer = if has_outdated_synonyms {
+            let answer = if name.is_dictionary {
+                self.set_words(name, &index.words).await?
+            } else if has_outdated_synonyms {
                 self.replace(name, index, &before).await?
             } else if exists && (is_equal(&before.indexes) || is_equal(previous)) {
                 Ok(())
@@ -293,7 +340,7 @@ impl IndexServer {
             Ok(catalog) => catalog,
             Err(Refused(error)) => return Ok(refuse_all(error)),
         };
-        for (name, index) in wanted {
+        for (name, index) in wanted.iter().filter(|(name, _)| !name.is_dictionary) {
             let has_aliases = after.lacks_aliases || index.aliases.is_subset(&after.aliases(name));
             if !(after.contains(name) && has_aliases) {
                 let reason = || "the target does not list it with all aliases".to_owned();
@@ -310,19 +357,55 @@ impl IndexServer {
                     let removed = old.aliases.difference(&new.aliases);
                     removed.map(|alias| [&b"FT.ALIASDEL"[..], alias]).collect()
                 }
+                None if name.is_dictionary => {
+                    let answer = self.change_words(b"FT.DICTDEL", name, &old.words).await?;
+                    answer.map_err(|Refused(error)| self.refused_update(name, &error))?;
+                    continue;
+                }
                 None => vec![[b"FT.DROPINDEX", &name.name]],
             };
             for command in commands {
                 if let Err(Refused(error)) = self.call(name.db, &command).await?
                     && !is_missing_index(&error)
                 {
-                    let server = self.connection.endpoint();
-                    let text = format!("{server} refused to update the {name}: {error}");
-                    return Err(CliError::unfinished(text));
+                    return Err(self.refused_update(name, &error));
                 }
             }
         }
         Ok(())
+    }
+
+    fn refused_update(&self, name: &IndexName, error: &str) -> CliError {
+        let server = self.connection.endpoint();
+        CliError::unfinished(format!("{server} refused to update the {name}: {error}"))
+    }
+
+    /// Makes a dictionary have exactly these words.
+    async fn set_words(&mut self, name: &IndexName, wanted: &BTreeSet<Vec<u8>>) -> Answer {
+        if name.db > 0 && !self.is_quoris {
+            return Ok(Err(Refused("the target's databases share their dictionaries".into())));
+        }
+        // Before Redis 8, a missing dictionary is an error.
+        let existing = self.call(name.db, &[b"FT.DICTDUMP", &name.name]).await?;
+        let existing: BTreeSet<_> = existing.iter().flat_map(strings).collect();
+        match self.change_words(b"FT.DICTDEL", name, &(&existing - wanted)).await? {
+            Ok(()) => self.change_words(b"FT.DICTADD", name, &(wanted - &existing)).await,
+            refused => Ok(refused),
+        }
+    }
+
+    async fn change_words(
+        &mut self,
+        verb: &[u8],
+        name: &IndexName,
+        words: &BTreeSet<Vec<u8>>,
+    ) -> Answer {
+        for chunk in words.iter().map(Vec::as_slice).collect::<Vec<_>>().chunks(WORDS_PER_COMMAND) {
+            if let Err(error) = self.call(name.db, &[&[verb, &name.name], chunk].concat()).await? {
+                return Ok(Err(error));
+            }
+        }
+        Ok(Ok(()))
     }
 
     /// Creates an index. If `existing` has one with that name, the new one takes over its aliases.
@@ -412,11 +495,20 @@ impl IndexServer {
 fn parse_definition(reply: &Reply) -> Option<(IndexName, Index)> {
     let [db, arguments, aliases, rest @ ..] = reply.items() else { return None };
     let mut arguments = strings(arguments);
-    let name = IndexName { db: db.as_integer()?.try_into().ok()?, name: arguments.next()? };
+    let name = IndexName {
+        is_dictionary: false,
+        db: db.as_integer()?.try_into().ok()?,
+        name: arguments.next()?,
+    };
     let synonyms = rest.first().map(parse_synonyms).unwrap_or_default();
     Some((
         name,
-        Index { arguments: arguments.collect(), aliases: strings(aliases).collect(), synonyms },
+        Index {
+            arguments: arguments.collect(),
+            aliases: strings(aliases).collect(),
+            synonyms,
+            ..Index::default()
+        },
     ))
 }
 

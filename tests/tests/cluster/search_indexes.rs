@@ -1,4 +1,5 @@
-//! The definitions of search indexes in `backup`, `restore`, `import` and `export`.
+//! The definitions of search indexes and the spelling dictionaries: their cost, and how `backup`,
+//! `restore`, `import` and `export` copy them.
 
 use std::fs;
 use std::process::Command;
@@ -30,12 +31,18 @@ fn create_indexes(node: &Node) {
             "FT.CREATE docs PREFIX 1 doc: SCHEMA title TEXT SORTABLE",
             "FT.ALIASADD current docs",
             "FT.SYNUPDATE docs fruit apples Pommes",
+            "FT.DICTADD docs apple pear",
+            "FT.DICTADD old plum",
             "FT.CREATE old ON JSON SCHEMA $.v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
         ],
     );
     let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
-    for command in [&["SELECT", "3"][..], &["FT.CREATE", "a b\n", "SCHEMA", "\u{e9}", "TAG"]] {
-        assert_eq!(describe(&conn.call(command).expect("the server replies")), "OK");
+    for command in [
+        &["SELECT", "3"][..],
+        &["FT.CREATE", "a b\n", "SCHEMA", "\u{e9}", "TAG"],
+        &["FT.DICTADD", "a b\n", "\u{e9}t\u{e9}", "two words"],
+    ] {
+        assert_eq!(conn.call(command).expect("the server replies").as_error(), None);
     }
 }
 
@@ -44,6 +51,9 @@ fn change_indexes(node: &Node) {
         node,
         &[
             "FT.DROPINDEX old",
+            "FT.DICTDEL old plum",
+            "FT.DICTDEL docs pear",
+            "FT.DICTADD docs quince",
             "FT.ALTER docs SCHEMA ADD price NUMERIC",
             "FT.SYNUPDATE docs other apples manzanas",
             "FT.CREATE new SCHEMA title TEXT IGNOREACCENTS v VECTOR SVS-VAMANA 8 TYPE FLOAT32 DIM 2 \
@@ -54,7 +64,18 @@ fn change_indexes(node: &Node) {
 }
 
 fn definitions(node: &Node) -> String {
-    describe(&query(node.address(), "FT._DEFINITIONS").expect("the server replies"))
+    let list = |command| describe(&query(node.address(), command).expect("the server replies"));
+    ["FT._DEFINITIONS", "FT._DEFINITIONS DICTIONARIES"].map(list).concat()
+}
+
+/// Sends each line's command to the next node, and compares the reply with the text after ` -> `.
+fn assert_replies(nodes: &[Node], script: &str) {
+    for (line, node) in script.trim().lines().zip(nodes.iter().cycle()) {
+        let (command, expected) = line.trim().split_once(" -> ").expect("the line has a reply");
+        let reply = query(node.address(), command).expect("the server replies");
+        let text = reply.as_error().map_or_else(|| describe(&reply), str::to_owned);
+        assert_eq!(text, expected, "{command}");
+    }
 }
 
 fn assert_searchable(node: &Node) {
@@ -95,6 +116,72 @@ fn node_without_a_quorum_starts_with_its_latest_definitions() {
 }
 
 #[test]
+fn spellcheck_uses_the_dictionaries_on_every_node() {
+    let cluster = Cluster::start(2, 1, &ARGUMENTS);
+    run_all(&cluster.nodes[cluster.leader_of("a")], &["HSET a t garden"]);
+    run_all(&cluster.nodes[cluster.leader_of("b")], &["HSET b t gate"]);
+    assert_replies(
+        &cluster.nodes,
+        "FT.CREATE i SCHEMA t TEXT -> OK
+        FT.DICTADD more gardens pardon Gaze gate gate -> 4
+        FT.DICTADD more gate garde -> 1
+        FT.DICTDEL more garde GATE garde -> 1
+        FT.DICTDUMP more -> [Gaze gardens gate pardon]
+        FT.DICTADD skip Gardn gate -> 2
+        FT.SPELLCHECK i gardn TERMS INCLUDE more -> [[TERM gardn [[0.5 garden]]]]
+        FT.SPELLCHECK i gardn DISTANCE 2 TERMS include more -> [[TERM gardn [[0.5 garden] [0 gardens] [0 pardon]]]]
+        FT.SPELLCHECK i gaze|garden TERMS INCLUDE more -> [[TERM gaze [[0.5 gate] [0 Gaze]]]]
+        FT.SPELLCHECK i gardn|gat TERMS INCLUDE more TERMS EXCLUDE skip -> [[TERM gat [[0.5 gate]]]]
+        FT.SPELLCHECK i gardn TERMS INCLUDE -> TERM arg is given but no TERM params comes after
+        FT.SPELLCHECK i gardn TERMS OTHER more -> bad format, exlude/include operation was not given
+        FT.DICTDEL skip Gardn gate -> 2
+        FT.DICTDEL skip gate -> 0
+        FT.DICTDUMP skip -> []
+        FT.SPELLCHECK i gardn TERMS EXCLUDE skip -> Dict does not exist: skip",
+    );
+}
+
+#[test]
+fn flush_removes_the_dictionaries_of_its_databases() {
+    let node = Node::start(&ARGUMENTS);
+    let mut conn = RespConnection::connect(node.address()).expect("failed to connect");
+    for (command, expected) in [
+        ("FT.DICTADD words zero", "1"),
+        ("FT.CREATE words SCHEMA t TEXT", "OK"),
+        ("FT.DROPINDEX words", "OK"),
+        ("SELECT 1", "OK"),
+        ("FT.DICTADD words one", "1"),
+        ("FT._DEFINITIONS DICTIONARIES", "[[0 words [zero]] [1 words [one]]]"),
+        ("FLUSHDB", "OK"),
+        ("FT._DEFINITIONS DICTIONARIES", "[[0 words [zero]]]"),
+        ("FLUSHALL", "OK"),
+        ("FT._DEFINITIONS DICTIONARIES", "[]"),
+    ] {
+        let reply = conn.call(&command.split(' ').collect::<Vec<_>>()).expect("the server replies");
+        assert_eq!(describe(&reply), expected, "{command}");
+    }
+}
+
+#[test]
+fn words_beyond_the_limits_change_nothing() {
+    let node = Node::start(&ARGUMENTS);
+    let add = |numbers: std::ops::Range<usize>, width: usize| {
+        let words: String = numbers.map(|number| format!(" {number:0width$}")).collect();
+        describe(
+            &query(node.address(), &format!("FT.DICTADD d short{width}{words}"))
+                .expect("the server replies"),
+        )
+    };
+    assert!(add(0..1, 1025).contains("limited to 1024 bytes"));
+    assert!(add(0..2048, 1024).contains("limited to 2097152 bytes"));
+    assert_eq!(definitions(&node), "[][]");
+    assert_eq!(add(0..2000, 1024), "2001");
+    assert!(add(2000..2048, 1024).contains("limited to 2097152 bytes"));
+    run_all(&node, &["FLUSHALL"]);
+    assert_eq!(add(2000..2048, 1024), "49");
+}
+
+#[test]
 fn restore_creates_the_indexes_of_the_backup_or_of_the_target_time() {
     let dir = TempDir::new().expect("failed to create a temp directory");
     let path = |name: &str| dir.path().join(name).to_str().expect("the path is UTF-8").to_owned();
@@ -122,8 +209,8 @@ fn restore_creates_the_indexes_of_the_backup_or_of_the_target_time() {
     let target = Cluster::start(2, 1, &ARGUMENTS);
     let (node, address) = (&target.nodes[0], target.nodes[0].address().to_string());
     cli(&["restore", &backup, &address, "--data-only"]).success();
-    assert_eq!(definitions(node), "[]");
-    run_all(node, &["FT.CREATE docs SCHEMA other TAG"]);
+    assert_eq!(definitions(node), "[][]");
+    run_all(node, &["FT.CREATE docs SCHEMA other TAG", "FT.DICTADD docs other"]);
     cli(&["restore", &backup, &address, "--replace", "--yes"]).success();
     assert_eq!(definitions(node), at_backup);
     assert_searchable(node);
@@ -183,5 +270,6 @@ fn export_lists_the_indexes_for_a_target_without_search() {
     let output = cli(&["export", &from, &to, "--once", "--allow-omissions"]);
     let warnings = output.stderr.matches("not copied: search index docs (no search module)");
     assert!(output.code == Some(0) && warnings.count() == 1, "{output:?}");
+    assert!(output.stderr.contains("spelling dictionary docs (no search module)"), "{output:?}");
     assert_eq!(query_text(redis.address(), "HGET doc:1 title"), "apples");
 }

@@ -1,24 +1,126 @@
 //! `FT.SPELLCHECK`: proposes indexed words for those of a query that no document has.
 //!
 //! Each word of the query becomes a fuzzy term. The [`Statistics`] of those terms then have all
-//! candidates, each with its number of documents.
+//! candidates, each with its number of documents. Only the coordinator reads the dictionaries.
 //!
 //! Source: <https://redis.io/docs/latest/commands/ft.spellcheck/>.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 use quoris_resp::Writer;
 
 use crate::arguments::Arguments;
 use crate::definition::{Definition, Flag};
-use crate::error::{Error, Result, invalid};
+use crate::error::{Result, invalid};
 use crate::query::{EXPANDED_BYTES_MAX, Matcher};
+use crate::request::{Operation, Request};
 use crate::select::{Options, Selection, Statistics};
+use crate::text::fold_word;
+use crate::work::{Checkpoint, Work};
+
+/// The memory of a proposed word, without its bytes.
+const PROPOSAL_BYTES: usize = 80;
 
 #[derive(Debug)]
 pub(crate) struct Spellcheck {
     pub selection: Selection,
+    /// The arguments of `TERMS`.
+    dictionaries: BTreeSet<(Vec<u8>, Usage)>,
+    /// By the position of the term.
+    advice: OnceLock<BTreeMap<usize, Advice>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Usage {
+    /// Its words are proposed too.
+    Include,
+    /// Its words are not checked.
+    Exclude,
+}
+
+/// The result of looking up a word of the query in the dictionaries.
+#[derive(Debug, Default)]
+struct Advice {
+    is_excluded: bool,
+    proposals: BTreeSet<Vec<u8>>,
+}
+
+impl Request {
+    /// The dictionaries that `FT.SPELLCHECK` refers to.
+    pub fn dictionary_names(&self) -> impl Iterator<Item = &[u8]> {
+        self.spellcheck()
+            .into_iter()
+            .flat_map(|check| &check.dictionaries)
+            .map(|(name, _)| &name[..])
+    }
+
+    /// Takes the words of each of the [named](Request::dictionary_names) dictionaries, and keeps the
+    /// matches for the reply.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint does, or if the proposals exceed `bytes_max`.
+    pub fn consult_dictionaries<'a>(
+        &self,
+        dictionaries: impl Iterator<Item = impl Iterator<Item = &'a [u8]>>,
+        checkpoint: Checkpoint<'_>,
+        bytes_max: usize,
+    ) -> Result {
+        let Some(check) = self.spellcheck() else { return Ok(()) };
+        let (mut work, mut advice) =
+            (Work::new(checkpoint, bytes_max), BTreeMap::<_, Advice>::new());
+        let targets: Vec<_> = check
+            .words()
+            .map(|(position, word, distance)| {
+                (position, word.chars().collect::<Vec<_>>(), distance)
+            })
+            .collect();
+        for (entries, (_, usage)) in dictionaries.zip(&check.dictionaries) {
+            for entry in entries {
+                work.spend(100 + 10 * entry.len() + targets.len())?;
+                let folded: Vec<_> = fold_word(entry).chars().collect();
+                for (position, target, distance) in &targets {
+                    if *usage == Usage::Exclude {
+                        if folded == *target {
+                            advice.entry(*position).or_default().is_excluded = true;
+                        }
+                    } else if is_near(&folded, target, *distance, &mut work)? {
+                        work.reserve(PROPOSAL_BYTES + entry.len())?;
+                        advice.entry(*position).or_default().proposals.insert(entry.to_vec());
+                    }
+                }
+            }
+        }
+        check.advice.get_or_init(|| advice);
+        Ok(())
+    }
+
+    fn spellcheck(&self) -> Option<&Spellcheck> {
+        if let Operation::Spellcheck(check) = &self.operation { Some(check) } else { None }
+    }
+}
+
+/// Whether the Levenshtein distance of two words is at most `distance`.
+fn is_near(left: &[char], right: &[char], distance: usize, work: &mut Work<'_>) -> Result<bool> {
+    if left.len().abs_diff(right.len()) > distance {
+        return Ok(false);
+    }
+    work.spend(20)?;
+    let (Some((first, left_rest)), Some((other, right_rest))) =
+        (left.split_first(), right.split_first())
+    else {
+        return Ok(true);
+    };
+    if first == other {
+        let common = left.iter().zip(right).take_while(|(left, right)| left == right).count();
+        work.spend(common)?;
+        return is_near(&left[common..], &right[common..], distance, work);
+    }
+    Ok(distance > 0
+        && (is_near(left_rest, right_rest, distance - 1, work)?
+            || is_near(left_rest, right, distance - 1, work)?
+            || is_near(left, right_rest, distance - 1, work)?))
 }
 
 impl Spellcheck {
@@ -27,7 +129,7 @@ impl Spellcheck {
         query: &[u8],
         mut arguments: Arguments<'_>,
     ) -> Result<Self> {
-        let (mut options, mut distance) = (Options::new(), 1);
+        let (mut options, mut distance, mut dictionaries) = (Options::new(), 1, BTreeSet::new());
         while let Some(option) = arguments.keyword() {
             match option.as_str() {
                 "DISTANCE" => match arguments.integer(&option) {
@@ -41,7 +143,22 @@ impl Spellcheck {
                 "DIALECT" | "PARAMS" | "TIMEOUT" => {
                     options.parse_option(&option, &mut arguments)?
                 }
-                "TERMS" => return Err(Error::unsupported("TERMS")),
+                "TERMS" => {
+                    let (usage, name) =
+                        arguments.keyword().zip(arguments.next()).ok_or_else(|| {
+                            invalid!("TERM arg is given but no TERM params comes after")
+                        })?;
+                    let usage = match usage.as_str() {
+                        "INCLUDE" => Usage::Include,
+                        "EXCLUDE" => Usage::Exclude,
+                        _ => {
+                            return Err(invalid!(
+                                "bad format, exlude/include operation was not given"
+                            ));
+                        }
+                    };
+                    dictionaries.insert((name.to_vec(), usage));
+                }
                 _ => return Err(invalid!("Unknown argument `{option}`")),
             }
         }
@@ -63,20 +180,31 @@ impl Spellcheck {
                 _ => Matcher::Exact(String::new()),
             };
         }
-        Ok(Spellcheck { selection })
+        Ok(Spellcheck { selection, dictionaries, advice: OnceLock::new() })
+    }
+
+    /// The position, the text and the allowed distance of each word that is checked.
+    fn words(&self) -> impl Iterator<Item = (usize, &str, usize)> {
+        self.selection.query.terms.iter().enumerate().filter_map(|(position, term)| {
+            let Matcher::Fuzzy(word, distance) = &term.matcher else { return None };
+            Some((position, word.as_str(), *distance))
+        })
     }
 
     /// The most frequent candidate comes first. Its score is its share of the documents.
     pub fn write(&self, statistics: &Statistics, out: &mut Writer<'_>) {
-        let terms = self.selection.query.terms.iter().enumerate();
-        let misspelled = terms.filter_map(|(position, term)| {
-            let Matcher::Fuzzy(word, _) = &term.matcher else { return None };
-            let mut candidates: Vec<_> = statistics.frequencies(position).collect();
+        let misspelled = self.words().filter_map(|(position, word, _)| {
+            let mut candidates: BTreeMap<_, _> = statistics.frequencies(position).collect();
+            let advice = self.advice.get().and_then(|advice| advice.get(&position));
+            if candidates.contains_key(word.as_bytes()) || advice.is_some_and(|it| it.is_excluded) {
+                return None;
+            }
+            for proposal in advice.into_iter().flat_map(|advice| &advice.proposals) {
+                candidates.entry(proposal.as_slice()).or_insert(0);
+            }
+            let mut candidates = Vec::from_iter(candidates);
             candidates.sort_by_key(|(_, count)| Reverse(*count));
-            candidates
-                .iter()
-                .all(|(name, _)| *name != word.as_bytes())
-                .then_some((word, candidates))
+            Some((word, candidates))
         });
         let misspelled: Vec<_> = misspelled.collect();
         if out.is_resp3() {

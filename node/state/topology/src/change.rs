@@ -11,6 +11,7 @@ use quoris_types::{Epoch, ReplyCode, Slot, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::colocation::ColocationReport;
+use crate::dictionaries::DICTIONARIES_BYTES_MAX;
 use crate::functions::Functions;
 use crate::id::{JobId, NodeId, ShardId};
 use crate::indexes::{INDEXES_BYTES_MAX, INDEXES_MAX, IndexChange};
@@ -76,7 +77,7 @@ pub enum Change {
     SetUsers(UserChange),
     /// Sets directives on all nodes.
     SetSettings(SettingsChange),
-    /// Creates, changes or drops search indexes.
+    /// Creates, changes or drops search indexes or dictionaries.
     SetIndexes(IndexChange),
     /// Starts to add or remove a colocation rule, or cancels the opposite change.
     Colocate { scope: Scope, is_enabled: bool },
@@ -225,6 +226,10 @@ pub enum ChangeError {
         "a cluster can have {INDEXES_MAX} indexes, whose definitions total {INDEXES_BYTES_MAX} bytes"
     )]
     TooManyIndexes,
+    #[display(
+        "the dictionaries of a cluster are limited to {DICTIONARIES_BYTES_MAX} bytes in total"
+    )]
+    DictionariesTooLarge,
     #[display("another recovery has completed generation {generation}")]
     GenerationConflict { generation: u64 },
     #[display("the colocation rule for {_0} is being changed")]

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::change::ChangeError;
+use crate::dictionaries::{DICTIONARIES_BYTES_MAX, Dictionary, WordChange};
 use crate::shared_map::SharedMap;
 use crate::text::ByteString;
 
@@ -18,9 +19,9 @@ pub(crate) const INDEXES_BYTES_MAX: usize = 4 << 20;
 const RECENT_CHANGES_MAX: usize = 256;
 
 /// A database, and a name in it.
-pub(crate) type Name = (u16, ByteString);
+type Name = (u16, ByteString);
 
-/// One version of the cluster's indexes. It shares its records with the other versions.
+/// One version of the cluster's indexes and dictionaries. It shares them with the other versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "IndexesSnapshot", into = "IndexesSnapshot")]
 pub struct Indexes {
@@ -28,9 +29,12 @@ pub struct Indexes {
     records: SharedMap<Name, IndexRecord>,
     /// Each alias with the name of its index.
     aliases: SharedMap<(Name, ByteString)>,
+    dictionaries: SharedMap<Name, Dictionary>,
+    /// The name of each index and dictionary, by its ID.
     ids: SharedMap<u64, Name>,
     /// The sum of [`IndexRecord::bytes`].
     bytes: usize,
+    dictionary_bytes: usize,
     /// Oldest first.
     recent_changes: Vec<u64>,
 }
@@ -42,6 +46,8 @@ struct IndexesSnapshot {
     version: u64,
     /// Sorted by database and name.
     records: Vec<IndexRecord>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    dictionaries: Vec<Dictionary>,
     recent_changes: Vec<u64>,
 }
 
@@ -50,6 +56,7 @@ impl From<Indexes> for IndexesSnapshot {
         IndexesSnapshot {
             version: indexes.version,
             records: indexes.records().cloned().collect(),
+            dictionaries: indexes.dictionaries().cloned().collect(),
             recent_changes: indexes.recent_changes,
         }
     }
@@ -57,9 +64,10 @@ impl From<Indexes> for IndexesSnapshot {
 
 impl From<IndexesSnapshot> for Indexes {
     fn from(snapshot: IndexesSnapshot) -> Self {
-        let IndexesSnapshot { version, records, recent_changes } = snapshot;
+        let IndexesSnapshot { version, records, dictionaries, recent_changes } = snapshot;
         let mut indexes = Indexes { version, recent_changes, ..Indexes::default() };
         records.into_iter().for_each(|record| indexes.insert(record));
+        dictionaries.into_iter().for_each(|dictionary| indexes.insert_dictionary(dictionary));
         indexes
     }
 }
@@ -91,10 +99,12 @@ pub struct IndexChange {
     /// Random. After a failure, it tells the proposer whether the change was applied.
     pub id: u64,
     pub base_version: u64,
-    /// The [IDs](IndexRecord::id) of the records to remove.
+    /// The [IDs](IndexRecord::id) of the records and dictionaries to remove.
     pub remove: Vec<u64>,
     /// The records to add, or to replace those with the same database and name.
     pub set: Vec<IndexRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub words: Option<WordChange>,
 }
 
 impl IndexRecord {
@@ -140,7 +150,17 @@ impl Indexes {
 
     /// The IDs of what a flush of one database, or of all, removes.
     pub fn ids_in_scope(&self, db: Option<u16>) -> impl Iterator<Item = u64> {
-        in_scope(&self.records, db).map(|record| record.id)
+        let dictionaries = in_scope(&self.dictionaries, db).map(|dictionary| dictionary.id);
+        in_scope(&self.records, db).map(|record| record.id).chain(dictionaries)
+    }
+
+    /// By database and name.
+    pub fn dictionaries(&self) -> impl Iterator<Item = &Dictionary> {
+        in_scope(&self.dictionaries, None)
+    }
+
+    pub fn dictionary(&self, db: u16, name: &[u8]) -> Option<&Dictionary> {
+        lookup(&self.dictionaries, db, name)
     }
 
     /// Iterates over the records that are new or changed in comparison with `other`, at a cost that
@@ -185,6 +205,24 @@ impl Indexes {
         }
     }
 
+    /// An empty dictionary is not kept.
+    fn insert_dictionary(&mut self, dictionary: Dictionary) {
+        let name = (dictionary.db, dictionary.name.clone());
+        self.remove_dictionary(&name);
+        if dictionary.word_count() > 0 {
+            self.ids.insert(dictionary.id, name.clone());
+            self.dictionary_bytes += dictionary.bytes;
+            self.dictionaries.insert(name, dictionary);
+        }
+    }
+
+    fn remove_dictionary(&mut self, name: &Name) {
+        if let Some((_, dictionary)) = self.dictionaries.remove(name).as_deref() {
+            self.ids.remove(&dictionary.id);
+            self.dictionary_bytes -= dictionary.bytes;
+        }
+    }
+
     /// Returns the next version, or `None` if the change has already been applied.
     pub(crate) fn changed(&self, change: IndexChange) -> Result<Option<Self>, ChangeError> {
         if self.includes_change(change.id) {
@@ -195,8 +233,21 @@ impl Indexes {
         }
         let mut next = self.clone();
         for id in &change.remove {
-            if let Some((_, name)) = next.ids.remove(id).as_deref() {
-                next.remove(name);
+            match next.ids.remove(id).as_deref() {
+                Some((_, name)) if next.find(name.0, &name.1.0).is_some_and(|it| it.id == *id) => {
+                    next.remove(name)
+                }
+                Some((_, name)) => next.remove_dictionary(name),
+                None => {}
+            }
+        }
+        if let Some(WordChange { db, dictionary: name, is_removal, words }) = change.words {
+            let existing = next.dictionary(db, &name.0).cloned();
+            let mut dictionary = existing.unwrap_or_else(|| Dictionary::new(change.id, db, name));
+            dictionary.change(words, is_removal);
+            next.insert_dictionary(dictionary);
+            if next.dictionary_bytes > DICTIONARIES_BYTES_MAX {
+                return Err(ChangeError::DictionariesTooLarge);
             }
         }
         change.set.into_iter().for_each(|record| next.insert(record));
@@ -218,13 +269,13 @@ fn borrowed((db, name): &Name) -> (u16, &[u8]) {
     (*db, &name.0)
 }
 
-pub(crate) fn lookup<'a, V>(map: &'a SharedMap<Name, V>, db: u16, name: &[u8]) -> Option<&'a V> {
+fn lookup<'a, V>(map: &'a SharedMap<Name, V>, db: u16, name: &[u8]) -> Option<&'a V> {
     let (found, value) = map.seek(|other| borrowed(other) < (db, name)).next()?;
     (borrowed(found) == (db, name)).then_some(value)
 }
 
 /// Iterates over the values of one database, or of all.
-pub(crate) fn in_scope<V>(map: &SharedMap<Name, V>, db: Option<u16>) -> impl Iterator<Item = &V> {
+fn in_scope<V>(map: &SharedMap<Name, V>, db: Option<u16>) -> impl Iterator<Item = &V> {
     map.seek(move |name| Some(name.0) < db)
         .take_while(move |(name, _)| db.is_none_or(|db| name.0 == db))
         .map(|(_, value)| value)
@@ -255,7 +306,8 @@ mod tests {
         let mut indexes = Indexes::default().changed(create.clone()).unwrap().unwrap();
         for id in 2..2 + RECENT_CHANGES_MAX as u64 {
             assert_eq!(indexes.changed(create.clone()), Ok(None));
-            let drop = IndexChange { id, base_version: id - 1, remove: vec![1], set: vec![] };
+            let drop =
+                IndexChange { id, base_version: id - 1, remove: vec![1], ..Default::default() };
             indexes = indexes.changed(drop).unwrap().unwrap();
         }
         assert_eq!(indexes.changed(create), Err(ChangeError::IndexConflict));
@@ -279,7 +331,7 @@ mod tests {
         let first = Indexes::default().changed(IndexChange { set, ..Default::default() });
         let (first, replacement) = (first.unwrap().unwrap(), record(3, 0, "a", &["z"]));
         let (remove, set) = (vec![2], vec![replacement.clone()]);
-        let change = IndexChange { id: 1, base_version: 1, remove, set };
+        let change = IndexChange { id: 1, base_version: 1, remove, set, words: None };
         let second = first.changed(change).unwrap().unwrap();
         assert_eq!(second, Indexes::from(IndexesSnapshot::from(second.clone())));
         assert_eq!((second.find(0, b"x"), second.find(0, b"z")), (None, Some(&replacement)));

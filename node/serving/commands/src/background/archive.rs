@@ -163,6 +163,7 @@ impl Server {
     /// role <name> <rules>
     /// user <name> <rules>
     /// indexes <version, if it is not 0> <records as JSON>
+    /// dictionaries <the same version> <dictionaries as JSON, if there are any>
     /// ```
     pub(crate) fn cluster_config(&self) -> Vec<u8> {
         let header = format!("version {}\n{}", self.gateway.acl.version(), self.changed_settings());
@@ -173,9 +174,14 @@ impl Server {
         }
         let topology = self.gateway.cluster.view.topology();
         if let version @ 1.. = topology.indexes().version() {
-            let records = serde_json::to_string(&Vec::from_iter(topology.indexes().records()));
+            let records = serde_json::to_string(&topology.indexes().records().collect::<Vec<_>>());
             let records = records.expect("the records are part of the serialized topology");
             text.extend(format!("indexes {version} {records}\n").into_bytes());
+            let dictionaries: Vec<_> = topology.indexes().dictionaries().collect();
+            if !dictionaries.is_empty() {
+                let json = serde_json::to_string(&dictionaries).expect("as for the records");
+                text.extend(format!("dictionaries {version} {json}\n").into_bytes());
+            }
         }
         text
     }

@@ -66,6 +66,8 @@ pub static FAMILIES: &[&[NodeCommand]] = &[
     replication::COMMANDS,
     search::definitions::COMMANDS,
     search::synonyms::COMMANDS,
+    search::spelling::COMMANDS,
+    search::dictionaries::COMMANDS,
     search::queries::COMMANDS,
     search::profile::COMMANDS,
     search::parts::COMMANDS,

@@ -136,21 +136,29 @@ const LIST: NodeCommand = NodeCommand::new(
     list,
 );
 
-/// `FT._DEFINITIONS`
-const DEFINITIONS: NodeCommand = NodeCommand::infallible(
+/// `FT._DEFINITIONS [DICTIONARIES]`
+const DEFINITIONS: NodeCommand = NodeCommand::new(
     Scope::Connection,
     spec(
         "ft._definitions",
         "Returns the database, the arguments, the aliases and the synonyms of the search indexes that the user may read.",
     )
     .categories(Categories::ADMIN.or(Categories::DANGEROUS))
-    .args(&[])
+    .args(&[token("dictionaries", "DICTIONARIES").optional()])
     .traits(Traits::DASHBOARD_POLL)
     .redis_difference(
         "Not in Redis. Each element is a database number, the arguments of `FT.CREATE`, a list \
-         of aliases and the reply to `FT.SYNDUMP`, as this node knows them.",
+         of aliases and the reply to `FT.SYNDUMP`, as this node knows them. With `DICTIONARIES`, \
+         each is a database number, the name of a spelling dictionary and its words.",
     ),
-    write_definitions,
+    |cx, args, reply| {
+        match args.len() {
+            1 => write_definitions(cx, args, reply),
+            2 if args.is_keyword(1, "dictionaries") => write_dictionaries(cx, reply),
+            _ => return Err(error::SYNTAX),
+        }
+        Ok(Outcome::Done)
+    },
 )
 .requirement(Requirement::Backup);
 
@@ -235,7 +243,7 @@ fn drop_index(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result
     })
 }
 
-/// Drops the indexes with these IDs, if they still exist.
+/// Drops the indexes and dictionaries with these IDs, if they still exist.
 pub(crate) async fn drop_all(server: &Server, ids: &[u64]) -> Result {
     commit(server, |_| Ok(IndexChange { remove: ids.to_vec(), ..IndexChange::default() })).await
 }
@@ -320,7 +328,10 @@ pub(super) fn edit(
 
 /// Commits the result of `change`, which is called again if the local topology was stale, and waits
 /// until the nodes that answer have it.
-async fn commit(server: &Server, change: impl Fn(&Indexes) -> Result<IndexChange>) -> Result {
+pub(super) async fn commit(
+    server: &Server,
+    change: impl Fn(&Indexes) -> Result<IndexChange>,
+) -> Result {
     let cluster = &server.gateway.cluster;
     let limit = server.gateway.config.borrow().standalone_timeout();
     let limit = limit.max(cluster.peers.timing().quorum_timeout());
@@ -420,5 +431,16 @@ fn write_definitions(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
         reply.array(aliases.len());
         aliases.iter().for_each(|alias| reply.bulk(&alias.0));
         super::synonyms::write(synonyms, reply);
+    }
+}
+
+fn write_dictionaries(cx: &NodeCx<'_>, reply: &mut Writer<'_>) {
+    let topology = cx.gateway.cluster.view.topology();
+    reply.array(topology.indexes().dictionaries().count());
+    for dictionary in topology.indexes().dictionaries() {
+        reply.array(3);
+        reply.integer(dictionary.db.into());
+        reply.bulk(&dictionary.name.0);
+        super::dictionaries::write(Some(dictionary), reply);
     }
 }

@@ -9,9 +9,11 @@
 
 mod coordinator;
 pub(crate) mod definitions;
+pub(super) mod dictionaries;
 pub(super) mod parts;
 pub(super) mod profile;
 pub(super) mod queries;
+pub(super) mod spelling;
 pub(super) mod synonyms;
 
 use std::rc::Rc;

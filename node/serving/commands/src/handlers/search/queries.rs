@@ -20,7 +20,7 @@ use crate::server::Server;
 use crate::subcommands;
 
 pub(crate) const COMMANDS: &[NodeCommand] =
-    &[SEARCH, AGGREGATE, HYBRID, SPELLCHECK, INFO, TAGVALS, CURSOR, CURSOR_OF_PEER];
+    &[SEARCH, AGGREGATE, HYBRID, INFO, TAGVALS, CURSOR, CURSOR_OF_PEER];
 
 const COMPLETE_OR_FAILS: &str = "The result has every acknowledged write, or the command fails. A \
      timeout is an error, never a partial result. Ties are ordered by key.";
@@ -68,16 +68,6 @@ const HYBRID: NodeCommand = NodeCommand::new(
     .complexity("O(N) where N is the number of matching documents.")
     .redis_difference(COMPLETE_OR_FAILS),
     |cx, args, _| query(cx, args, Kind::Hybrid),
-);
-
-/// `FT.SPELLCHECK index query [option …]`
-const SPELLCHECK: NodeCommand = NodeCommand::new(
-    Scope::Special,
-    read_spec("ft.spellcheck", "Proposes indexed words for those of a query that no document has.")
-        .min_engine_version(EXTENDED_SEARCH)
-        .args(&[string("index"), string("query"), string("option").optional().multiple()])
-        .complexity("O(N) where N is the number of similar words."),
-    |cx, args, _| query(cx, args, Kind::Spellcheck),
 );
 
 /// `FT.INFO index`
