@@ -8,7 +8,7 @@
 use quoris_resp::Reply;
 
 use super::{
-    key_types::{BITMAP_TYPE, BLOOM_TYPE, JSON_TYPE},
+    key_types::{BITMAP_TYPE, BLOOM_TYPE, JSON_TYPE, SUGGESTIONS_TYPE},
     payload::{self, Element},
     values::{SourceReader, is_retryable},
 };
@@ -44,7 +44,7 @@ fn read_command<'a>(type_name: &str, key: &'a [u8]) -> Option<Vec<&'a [u8]>> {
         "hash" => vec![b"HGETALL", key],
         "stream" => vec![b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"],
         JSON_TYPE => vec![b"JSON.GET", key],
-        BLOOM_TYPE => vec![b"DUMP", key],
+        BLOOM_TYPE | SUGGESTIONS_TYPE => vec![b"DUMP", key],
         BITMAP_TYPE => vec![b"GETBIT", key, b"0"],
         _ => return None,
     })

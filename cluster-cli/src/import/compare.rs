@@ -7,7 +7,7 @@ use quoris_resp::{Reply, encode_command};
 use super::{
     difference::{contrast, describe, describe_bytes},
     info::fetch_info,
-    key_types::{BITMAP_TYPE, BLOOM_TYPE, JSON_TYPE},
+    key_types::{BITMAP_TYPE, BLOOM_TYPE, JSON_TYPE, SUGGESTIONS_TYPE},
     source::COMMAND_TIMEOUT,
 };
 use crate::{
@@ -25,7 +25,7 @@ pub const SAMPLED_ELEMENTS_MAX: i64 = 10_000;
 const FILTER_BYTES_MAX: usize = 16 << 20;
 
 /// For each type: its name, the command that counts its elements, and the one that reads them.
-const READ_COMMANDS: [(&str, &str, &[&str]); 9] = [
+const READ_COMMANDS: [(&str, &str, &[&str]); 10] = [
     ("string", "STRLEN", &["GET"]),
     ("list", "LLEN", &["LRANGE", "0", "-1"]),
     ("hash", "HLEN", &["HGETALL"]),
@@ -34,6 +34,7 @@ const READ_COMMANDS: [(&str, &str, &[&str]); 9] = [
     ("stream", "XLEN", &["XRANGE", "-", "+"]),
     (JSON_TYPE, "JSON.TYPE", &["JSON.GET"]),
     (BLOOM_TYPE, "BF.CARD", &["BF.SCANDUMP", "0"]),
+    (SUGGESTIONS_TYPE, "FT.SUGLEN", &["FT.SUGGET", "", "WITHSCORES", "WITHPAYLOADS", "MAX"]),
     (BITMAP_TYPE, "BITCOUNT", &[]),
 ];
 
@@ -107,11 +108,20 @@ pub async fn compare_keys(
     }
     let counts: Vec<_> = typed_keys.iter().map(|(key, it)| command(&[it.1], key)).collect();
     let counts = pipeline(sides.server, &counts).await?;
+    // Redis allocates for the limit of `FT.SUGGET`. One above the count reveals a surplus.
+    let limit = |count: &Reply| (count.as_integer().unwrap_or(0) + 1).to_string();
+    let limits: Vec<_> = counts.iter().map(limit).collect();
     let (mut reads, mut is_counted) = (Vec::new(), Vec::new());
-    for ((key, (name, count_command, read)), count) in typed_keys.iter().zip(counts) {
+    for (((key, (name, count_command, read)), count), limit) in
+        typed_keys.iter().zip(counts).zip(&limits)
+    {
         let is_long =
             read.is_empty() || *name != "string" && count.as_integer() > Some(elements_max);
-        reads.push(if is_long { command(&[count_command], key) } else { command(read, key) });
+        let mut args = if is_long { command(&[count_command], key) } else { command(read, key) };
+        if *name == SUGGESTIONS_TYPE && !is_long {
+            args.push(limit.as_bytes());
+        }
+        reads.push(args);
         is_counted.push(is_long);
     }
     let mut result = CompareResult::default();

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Range};
 use quoris_resp::Reply;
 use serde_json::Value;
 
-use super::key_types::JSON_TYPE;
+use super::key_types::{JSON_TYPE, SUGGESTIONS_TYPE};
 use crate::connect::ReplyExt as _;
 
 /// The number of bytes of a value or a name that are shown.
@@ -60,6 +60,11 @@ pub fn describe_bytes(
 
 fn split(type_name: &str, value: &Reply) -> Parts {
     let named = |noun: &str, name: &Reply| format!("{noun} {}", flatten(name).escape_ascii());
+    let score_part = |name: &Reply, score: &Reply| {
+        let number = score.as_str().and_then(|text| text.parse::<f64>().ok());
+        let score = number.map_or_else(|| flatten(score), |it| it.to_string().into());
+        (named("the score of", name), score)
+    };
     let (items, mut parts) = (value.items().iter(), Parts::new());
     let pairs = value.items().as_chunks::<2>().0.iter();
     match type_name {
@@ -68,11 +73,15 @@ fn split(type_name: &str, value: &Reply) -> Parts {
         }
         "set" => parts.extend(items.map(|member| (named("member", member), "present".into()))),
         "hash" => parts.extend(pairs.map(|[field, value]| (named("field", field), flatten(value)))),
-        "zset" => parts.extend(pairs.map(|[member, score]| {
-            let number = score.as_str().and_then(|text| text.parse::<f64>().ok());
-            let score = number.map_or_else(|| flatten(score), |it| it.to_string().into());
-            (named("the score of", member), score)
-        })),
+        "zset" => parts.extend(pairs.map(|[member, score]| score_part(member, score))),
+        SUGGESTIONS_TYPE => {
+            for [text, score, payload] in value.items().as_chunks::<3>().0 {
+                parts.push(score_part(text, score));
+                parts.extend(
+                    payload.as_bytes().map(|it| (named("the payload of", text), it.into())),
+                );
+            }
+        }
         "stream" => {
             for entry in items {
                 let [id, fields] = entry.items() else { continue };
@@ -145,6 +154,8 @@ mod tests {
             ("hash", "f 1 g 2", "f 2 g 1", Some(("field f", "\"1\"", "\"2\""))),
             ("zset", "a 0.10000000000000001", "a 0.1", None),
             ("zset", "1.0 5", "1 5", Some(("the score of 1.0", "\"5\"", "missing"))),
+            (SUGGESTIONS_TYPE, "a 1 p b 1.0 q", "b 1 q a 1 p", None),
+            (SUGGESTIONS_TYPE, "a 1 p", "a 1 q", Some(("the payload of a", "\"p\"", "\"q\""))),
             (JSON_TYPE, r#"{"a":1,"b":2}"#, r#"{"b":2,"a":1}"#, None),
             (
                 JSON_TYPE,

@@ -16,6 +16,7 @@ use crate::{
 /// The replies to `TYPE`.
 pub const JSON_TYPE: &str = "ReJSON-RL";
 pub const BLOOM_TYPE: &str = "MBbloom--";
+pub const SUGGESTIONS_TYPE: &str = "trietype0";
 /// A compressed bitmap of Redis 8.12. It is copied as a string.
 pub const BITMAP_TYPE: &str = "bitmap";
 
@@ -24,8 +25,11 @@ const CORE_TYPES: [&str; 7] = ["string", "list", "set", "zset", "hash", "stream"
 
 /// The types that other servers have only in modules. For each: its name, one of its commands, and
 /// whether Valkey's module reads its payloads.
-const MODULE_TYPES: [(&str, &str, bool); 2] =
-    [(JSON_TYPE, "JSON.TYPE", true), (BLOOM_TYPE, "BF.CARD", false)];
+const MODULE_TYPES: [(&str, &str, bool); 3] = [
+    (JSON_TYPE, "JSON.TYPE", true),
+    (BLOOM_TYPE, "BF.CARD", false),
+    (SUGGESTIONS_TYPE, "FT.SUGLEN", false),
+];
 
 /// For each type, the number of keys and one of them.
 type KeysByType = BTreeMap<String, (u64, DbKey)>;

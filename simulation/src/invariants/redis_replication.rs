@@ -53,7 +53,7 @@ async fn contents(address: &str) -> io::Result<BTreeMap<String, (Reply, Reply)>>
             Some("stream") => &["XRANGE", key, "-", "+"],
             Some("set") => &["SMEMBERS", key],
             Some("hash") => &["HGETALL", key],
-            Some("MBbloom--" | "ReJSON-RL") => &["DUMP", key],
+            Some("MBbloom--" | "ReJSON-RL" | "trietype0") => &["DUMP", key],
             // The string of a `HyperLogLog` depends on its encoding.
             _ if key.ends_with("hll") => &["PFCOUNT", key],
             _ => &["GET", key],

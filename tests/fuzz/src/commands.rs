@@ -131,8 +131,8 @@ pub(crate) fn golden_scripts(dir: &str) -> Vec<Vec<Vec<u8>>> {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
-    let families =
-        "bitmaps bloom geo hashes hyperloglogs json keys lists sets sorted_sets streams strings";
+    let families = "bitmaps bloom geo hashes hyperloglogs json keys lists sets sorted_sets streams \
+                    strings suggestions";
     let scripts = families.split(' ').flat_map(golden_scripts);
     scripts.map(|lines| lines[..lines.len().min(LINES_MAX)].join(&b'\n')).collect()
 }

@@ -20,13 +20,13 @@ use crate::{commands, read_ends, read_files, with_memory_limit, words};
 const FILE_BYTES_MAX: usize = 32 << 20;
 /// The newest RDB version of Redis, which has all value types.
 const RDB_VERSION: u16 = 17;
-/// The RDB type of JSON documents and Bloom filters.
+/// The RDB type of JSON documents, Bloom filters and suggestion dictionaries.
 const MODULE: u8 = 7;
 const JOB: [u8; 20] = [7; 20];
 const JOB_HEX: &str = "0707070707070707070707070707070707070707";
 
 /// For each type, commands that read and modify the whole value at `k`.
-const COMMANDS_BY_TYPE: [(&str, &str); 8] = [
+const COMMANDS_BY_TYPE: [(&str, &str); 9] = [
     ("string", "PFCOUNT k,PFADD k x,PFMERGE k k,BITCOUNT k,INCRBYFLOAT k 1,APPEND k x"),
     ("list", "LRANGE k 0 -1,LPOS k 1 RANK -1,LSET k -1 x,LINSERT k BEFORE x y,LREM k 0 a,LPOP k"),
     ("set", "SMEMBERS k,SSCAN k 0,SISMEMBER k 1,SADD k 7,SADD k x,SEXPIRE k 9 MEMBERS 1 x,SPOP k"),
@@ -37,6 +37,7 @@ const COMMANDS_BY_TYPE: [(&str, &str); 8] = [
         "MBbloom--",
         "BF.INFO k,BF.DEBUG k,BF.SCANDUMP k 0,BF.SCANDUMP k 1,BF.MEXISTS k a b,BF.MADD k a b c",
     ),
+    ("trietype0", "FT.SUGGET k é FUZZY WITHPAYLOADS,FT.SUGADD k a 1 INCR,FT.SUGDEL k a"),
     (
         "stream",
         "XINFO STREAM k FULL,XINFO GROUPS k,XINFO CONSUMERS k g,XREVRANGE k + -,XADD k * f v,\

@@ -20,7 +20,7 @@ const DISRUPTIVE: [&str; 4] = ["shutdown", "cluster|drain", "cluster|failover", 
 const LAST_ON_CONNECTION: [&str; 3] = ["psync", "quit", "sync"];
 
 /// Creates a key for each command group. Other groups use the string.
-const KEYS: [(&str, &str); 10] = [
+const KEYS: [(&str, &str); 11] = [
     ("string", "SET {k}string 1"),
     ("list", "RPUSH {k}list 1 2 3 4 5 6 7 8 9 1 2 3 4 5 6 7 8 9 1 2 3 4 5 6 7 8 9"),
     ("set", "SADD {k}set 1 2 3"),
@@ -30,6 +30,7 @@ const KEYS: [(&str, &str); 10] = [
     ("geo", "GEOADD {k}geo 1 1 1"),
     ("hyperloglog", "PFADD {k}hyperloglog 1"),
     ("bf", "BF.ADD {k}bf 1"),
+    ("suggestion", "FT.SUGADD {k}suggestion 1 1"),
     ("json", r#"JSON.SET {k}json $ {"1":[1,2]}"#),
 ];
 

@@ -1,4 +1,4 @@
-//! JSON documents and Bloom filters across shards, failures and copies of a cluster.
+//! JSON documents, Bloom filters and suggestions across shards, failures and copies of a cluster.
 //!
 //! With three shards, the keys `b`, `c` and `a` are on the first, the second and the third.
 
@@ -53,6 +53,10 @@ fn change(client: &mut Client, round: &str) {
         let items = items.iter().map(String::as_str);
         call_ok(client, &["BF.MADD", filter].into_iter().chain(items).collect::<Vec<_>>());
     }
+    for item in &items {
+        call_ok(client, &["FT.SUGADD", "{a}s", item, "0.1", "PAYLOAD", &item.repeat(1000)]);
+    }
+    assert_eq!(client.call(&format!("FT.SUGDEL {{a}}s {round}7")), "1");
 }
 
 /// Everything about the values of [`fill`].
@@ -63,6 +67,7 @@ fn contents(client: &mut Client) -> Vec<Reply> {
         ["PEXPIRETIME", "b"],
         ["DUMP", "{a}f"],
         ["DUMP", "c"],
+        ["DUMP", "{a}s"],
     ];
     let replies = reads.map(|args| call_ok(client, &args));
     assert!(!replies.iter().any(Reply::is_null), "a key is missing");
@@ -162,6 +167,9 @@ fn values_are_imported_exported_and_compared() {
     {
         assert!(output.stdout.contains(line), "{output:?}");
     }
+    assert_eq!(client.call("FT.SUGADD {a}s first1 0.1 PAYLOAD new"), "99");
+    let output = compare();
+    assert!(output.stdout.contains("{a}s (database 0): the payload of first1"), "{output:?}");
     // So are the bits of a filter with an equal header, and a missing filter.
     assert_eq!(client.call("DEL b c; BF.ADD b x; BF.ADD c x"), "2; 1; 1");
     assert_eq!(connect(&second, 0).call("DEL b c; BF.ADD c y"), "2; 1");

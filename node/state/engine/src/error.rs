@@ -63,7 +63,7 @@ impl CommandError {
 }
 
 /// Truncates an argument for an error message as Redis does: at 128 bytes or the first NUL.
-fn truncate_arg(arg: &[u8]) -> Cow<'_, str> {
+pub(crate) fn truncate_arg(arg: &[u8]) -> Cow<'_, str> {
     let end = arg.iter().take(128).position(|byte| *byte == 0);
     String::from_utf8_lossy(&arg[..end.unwrap_or(arg.len().min(128))])
 }

@@ -79,6 +79,9 @@ fn setup_commands(group: Group, value: &str) -> Vec<String> {
         Group::Geo => &["GEOADD k 1 1 x 0 0 y 180 85 m1 1 0 v", "ZADD k inf 1 -1 members"],
         Group::HyperLogLog => &["PFADD k x y"],
         Group::Bloom => &["BF.INSERT k CAPACITY 2 ITEMS x y v"],
+        Group::Suggestion => {
+            &["FT.SUGADD k x inf PAYLOAD v", "FT.SUGADD k Y -1", "FT.SUGADD k v 1"]
+        }
         Group::Json => &[r#"JSON.SET k $ {"x":[1,2.5,"s",[true]],"y":{"z":1e308}}"#],
         Group::List | Group::Generic => &["RPUSH k 1 2 v x"],
         _ => &["SET k v"],
@@ -137,7 +140,7 @@ fn boundary_request(engine: &Engine, group: Group, rng: &mut Rng) -> Vec<String>
 
 /// The command group to test, chosen by seed. Streams are listed three times to test them more
 /// often.
-const GROUPS: [Group; 14] = [
+const GROUPS: [Group; 15] = [
     Group::Stream,
     Group::String,
     Group::Bitmap,
@@ -152,6 +155,7 @@ const GROUPS: [Group; 14] = [
     Group::Generic,
     Group::Bloom,
     Group::Json,
+    Group::Suggestion,
 ];
 
 fn assert_dumps_restore(session: &mut Session, copy: &mut Session) {
@@ -205,7 +209,7 @@ fn assert_round_trips(session: &mut Session) {
 
 #[test]
 fn every_reachable_state_can_be_saved_and_loaded() {
-    for seed in seeds::range(0, 28) {
+    for seed in seeds::range(0, 30) {
         let (mut rng, mut history) = (Rng::new(seed), History(seed, Vec::new()));
         let (mut session, group) = (Session::new(1), GROUPS[seed as usize % GROUPS.len()]);
         run_line(&mut session, "quoris.setting proto-max-bulk-len 400000");
@@ -289,6 +293,29 @@ fn large_bloom_filter_and_document_can_be_saved_and_migrated() {
     let documents = format!(r#"JSON.MSET b $ {{"a":[{items}],"s":"{text}"}} c $ "{text}""#);
     assert_eq!(run_line(&mut session, &documents), Reply::Simple("OK".into()));
     assert_round_trips(&mut session);
+}
+
+#[test]
+fn large_dictionary_can_be_saved_and_migrated() {
+    let mut session = Session::new(1);
+    for number in 1..=5000 {
+        let payload = "p".repeat(if number % 2000 == 0 { 300_000 } else { number % 200 });
+        let line = format!("FT.SUGADD a É{number} {number}.1 PAYLOAD {payload}");
+        assert_eq!(run_line(&mut session, &line), Reply::Integer(number as i64));
+    }
+    assert_round_trips(&mut session);
+}
+
+/// Redis 7 keeps a dictionary whose last suggestion was removed.
+#[test]
+fn empty_dictionary_can_be_saved_and_migrated() {
+    let mut session = Session::new(1);
+    let mut payload = b"\x07\x81\xb6\xb8\x9e\xb7\x2a\x5e\xd0\x01\x02\0\0\x0c\0".to_vec();
+    payload.extend(quoris_types::crc64(0, &payload).to_le_bytes());
+    assert_eq!(session.call(&[b"RESTORE", b"a", b"0", &payload]), Reply::Simple("OK".into()));
+    assert_round_trips(&mut session);
+    assert_eq!(run_line(&mut session, "FT.SUGGET a x"), Reply::Array(Vec::new()));
+    assert_eq!(run_line(&mut session, "FT.SUGADD a x 1"), Reply::Integer(1));
 }
 
 #[test]

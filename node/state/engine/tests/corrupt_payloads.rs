@@ -45,6 +45,7 @@ const VALUES: &[(&[&str], &str)] = &[
     (&["HSET k a 1 b 2", "HPEXPIREAT k 4102444800000 FIELDS 1 a"], "HGETALL k"),
     (&["BF.INSERT k CAPACITY 2 ITEMS a b c"], "BF.MEXISTS k a b c d"),
     (&[r#"JSON.SET k $ {"a":[1,2.5,"x\n"],"b":{"c":null}}"#], "JSON.GET k $..*"),
+    (&["FT.SUGADD k a 1 PAYLOAD p", "FT.SUGADD k Éb 2"], "FT.SUGGET k é FUZZY WITHPAYLOADS"),
 ];
 
 fn run_line(session: &mut Session, line: &str) -> Reply {

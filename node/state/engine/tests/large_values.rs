@@ -53,6 +53,7 @@ fn session_with_template(group: Group, shape: Shape) -> Session {
             Group::Json if index == 1 => r#"JSON.SET template $ {"x":[]}"#.to_owned(),
             Group::Json => format!(r#"JSON.ARRAPPEND template .x "{text}""#),
             Group::Bloom => format!("BF.INSERT template CAPACITY 6000000 ITEMS {index}"),
+            Group::Suggestion => format!("FT.SUGADD template x{index} {index} PAYLOAD {text}"),
             Group::List => format!("RPUSH template {text}{index} x"),
             Group::Set => format!("SADD template {text}{index}"),
             Group::SortedSet => format!("ZADD template {index} {text}{index}"),
@@ -91,11 +92,12 @@ fn choose_value(group: Group, range: usize, arg: &Arg, rng: &mut Rng) -> Option<
         (ArgKind::Integer, "start" | "offset")
         | (_, "longitude" | "latitude" | "min-idle-time" | "cursor") => &["0"],
         (ArgKind::Integer, "stop" | "end") => &["-1"],
+        (ArgKind::Integer, "max") if group == Group::Suggestion => &["1000000", "5"],
         (_, "start" | "min") => return Some(["0", "-inf", "-"][range]),
         (_, "stop" | "end" | "max") => return Some(["-1", "+inf", "+"][range]),
         (_, "count" | "limit" | "maxlen") => &["1000000", "1000000", "99999", "-1000000", "0"],
         (_, "radius" | "width" | "height") => &["50000"],
-        (_, "element" | "member" | "field" | "pivot") => &["x"],
+        (_, "element" | "member" | "field" | "pivot" | "prefix") => &["x"],
         (_, "id") => &[">", "0", "*", "1-0", "$"],
         (_, "threshold") => &["0", "1", "9999999"],
         (_, "value" | "increment" | "db" | "destination-db") => &["1"],
@@ -202,6 +204,8 @@ generate_tests! {
     commands_on_a_stream_of_many_entries: Stream, MANY_ELEMENTS;
     commands_on_a_bloom_filter: Bloom, LONG_ELEMENTS;
     commands_on_a_document_of_long_strings: Json, LONG_ELEMENTS;
+    commands_on_a_dictionary_of_long_payloads: Suggestion, LONG_ELEMENTS;
+    commands_on_a_dictionary_of_many_suggestions: Suggestion, MANY_ELEMENTS;
 }
 
 #[test]
@@ -285,7 +289,7 @@ fn commands_without_denyoom_keep_no_memory_at_the_hard_limit() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-const TYPES: [Group; 7] = [
+const TYPES: [Group; 8] = [
     Group::String,
     Group::List,
     Group::Set,
@@ -293,6 +297,7 @@ const TYPES: [Group; 7] = [
     Group::Hash,
     Group::Stream,
     Group::Bloom,
+    Group::Suggestion,
 ];
 
 #[test]

@@ -24,7 +24,7 @@ Three differences apply to all commands:
 This page is generated from the command declarations, which are also the source of `COMMAND DOCS`.
 ";
 
-const GROUPS: [(Group, &str); 15] = [
+const GROUPS: [(Group, &str); 16] = [
     (Group::Generic, "Keys"),
     (Group::String, "Strings"),
     (Group::Bitmap, "Bitmaps"),
@@ -37,6 +37,7 @@ const GROUPS: [(Group, &str); 15] = [
     (Group::Stream, "Streams"),
     (Group::Json, "JSON"),
     (Group::Bloom, "Bloom filters"),
+    (Group::Suggestion, "Suggestions"),
     (Group::Scripting, "Scripts and functions"),
     (Group::Server, "Databases"),
     (Group::Cluster, "Cluster"),

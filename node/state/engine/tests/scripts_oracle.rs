@@ -317,7 +317,9 @@ fn every_reply_matches_redis() {
     let (mut counts, mut failures) = (BTreeMap::<Check, usize>::new(), 0);
     // The reference server is built without modules.
     let is_module = |path: &std::path::Path| {
-        ["bloom", "json"].iter().any(|family| path.with_file_name("").ends_with(family))
+        ["bloom", "json", "suggestions"]
+            .iter()
+            .any(|family| path.with_file_name("").ends_with(family))
     };
     for path in script_paths().into_iter().filter(|path| !is_module(path)) {
         let input = std::fs::read_to_string(&path).expect("failed to read the script");

@@ -235,6 +235,7 @@ fn session_with_collections(len: usize, padding: usize) -> Session {
         redis.call('RPUSH', 'list', element) \
         redis.call('SADD', 'set', element) \
         redis.call('BF.ADD', 'bloom', element) \
+        redis.call('FT.SUGADD', 'suggestions', 'e' .. n, n, 'PAYLOAD', element) \
         redis.call('JSON.ARRAPPEND', 'json', '.x', n) \
         redis.call('ZADD', 'zset', n, element) \
         redis.call('HSET', 'hash', element, n) \
@@ -273,12 +274,15 @@ fn write_to_collection(engine: &Engine, rng: &mut Rng) -> (&'static Command, Vec
         Group::Stream => &["stream"],
         Group::Json => &["json", "json", "other"],
         Group::Bloom => &["bloom", "bloom", "other"],
+        Group::Suggestion => &["suggestions", "suggestions", "other"],
         _ => &["list", "set", "zset", "hash", "timed", "stream", "string", "other"],
     };
     let choose = |arg: &Arg, rng: &mut Rng| {
         let values: &[_] = match (arg.kind, arg.name) {
             (ArgKind::Key, _) => keys,
-            (_, "member" | "element" | "pivot" | "field") => &["e1", "e2", "e100", "e2048", "new"],
+            (_, "member" | "element" | "pivot" | "field" | "string") => {
+                &["e1", "e2", "e100", "e2048", "new"]
+            }
             (_, "group") => &["g"],
             (_, "consumer") => &["c1", "c70", "new"],
             (ArgKind::String, "id" | "start") => &["1-1", "2-1", "100-1", "2048-1", "*", ">"],
@@ -420,6 +424,8 @@ fn reversible_write_to_one_element_allocates_little() {
         "SADD set new",
         "SPOP set",
         "BF.ADD bloom new",
+        "FT.SUGADD suggestions new 1",
+        "FT.SUGDEL suggestions e7",
         "JSON.NUMINCRBY json $.x[50000] 1",
         "ZADD zset 7 new",
         "ZINCRBY zset 5000 e7",

@@ -127,4 +127,15 @@ export const DATA_TYPES: Record<string, DataType> = {
     read: async (key) => ({ rows: Object.entries(fields(await call(key, 'BF.INFO'))).map(([id, value]) => ({ id, value: text(value ?? 'none') })), next: null }),
     add: { inputs: ['Item'], run: (key, values) => call(key, 'BF.ADD', ...values) },
   },
+  trietype0: {
+    lengthCommand: 'FT.SUGLEN',
+    unit: ['suggestion', 'suggestions'],
+    columns: ['Suggestion', 'Rank'],
+    read: async (key, cursor, count, length) => {
+      const [start, end] = [Number(cursor), Number(cursor) + count]
+      const best = items(await call(key, 'FT.SUGGET', '', 'MAX', end)).slice(start)
+      return { rows: best.map((id, index) => ({ id: text(id), value: String(start + index + 1) })), next: end < length ? String(end) : null }
+    },
+    remove: (key, row) => call(key, 'FT.SUGDEL', row.id),
+  },
 }

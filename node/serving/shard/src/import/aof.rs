@@ -427,7 +427,6 @@ mod tests {
             &["TRIMSLOTS", "RANGES", "1", "0", "16384"],
             &["quoris.verify"],
             &["TS.ADD", "a"],
-            &["FT.SUGADD", "a", "b", "1"],
             &["FT._DROPINDEXIFX", "i", "DD"],
             &["FT.DROP", "i"],
         ] {

@@ -37,6 +37,7 @@ mod slots;
 mod sorted_sets;
 pub mod streams;
 mod strings;
+mod suggestions;
 mod time;
 mod verify;
 
@@ -63,6 +64,7 @@ static FAMILIES: &[&[&[Command]]] = &[
     sorted_sets::FILES,
     streams::FILES,
     strings::FILES,
+    &[suggestions::COMMANDS],
     &[time::COMMANDS],
     &[verify::COMMANDS],
     &[abort::COMMANDS],

@@ -2,6 +2,7 @@
 //!
 //! Clones share all nodes, and a modification copies the shared nodes between the root and its leaf.
 //! The methods are those of `BTreeMap` and `BTreeSet`.
+//! A map can also keep a [`Summary`] of each subtree, by which a search of the tree skips it.
 //!
 //! Source: Ohad Rodeh, "B-trees, shadowing, and clones", ACM Transactions on Storage, 2008.
 
@@ -16,28 +17,41 @@ use triomphe::Arc;
 const WIDTH_MAX: usize = 32;
 
 #[derive(Clone, Debug)]
-pub struct CowMap<K, V> {
-    root: Option<Arc<Node<K, V>>>,
+pub struct CowMap<K, V, S = ()> {
+    root: Option<Arc<Node<K, V, S>>>,
     len: usize,
+}
+
+/// An aggregate of values, such as their maximum.
+pub trait Summary<V>: Copy {
+    fn of(value: &V) -> Self;
+    #[must_use]
+    fn merge(self, other: Self) -> Self;
+}
+
+impl<V> Summary<V> for () {
+    fn of(_: &V) {}
+    fn merge(self, (): Self) {}
 }
 
 /// No node is empty.
 #[derive(Clone, Debug)]
-enum Node<K, V> {
+enum Node<K, V, S> {
     Leaf(Vec<(K, V)>),
-    Inner(Vec<Child<K, V>>),
+    Inner(Vec<Child<K, V, S>>),
 }
 
-/// A subtree with a lower bound of its keys. The bound of a node's first child is not maintained.
-type Child<K, V> = (K, Arc<Node<K, V>>);
+/// A subtree with a lower bound of its keys, and its summary. The bound of a node's first child is
+/// not maintained.
+type Child<K, V, S> = (K, Arc<Node<K, V, S>>, S);
 
-impl<K, V> Default for CowMap<K, V> {
+impl<K, V, S> Default for CowMap<K, V, S> {
     fn default() -> Self {
         CowMap { root: None, len: 0 }
     }
 }
 
-impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
+impl<K: Ord + Clone, V: Clone, S: Summary<V>> CowMap<K, V, S> {
     pub fn len(&self) -> usize {
         self.len
     }
@@ -55,24 +69,6 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
             match node {
                 Node::Leaf(entries) => return Some(&entries[search(entries, key).ok()?].1),
                 Node::Inner(children) => node = &children[child_for(children, key)].1,
-            }
-        }
-    }
-
-    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
-    where
-        K: Borrow<Q>,
-    {
-        let mut node = self.root.as_mut()?;
-        loop {
-            match Arc::make_mut(node) {
-                Node::Leaf(entries) => {
-                    return search(entries, key).ok().map(|index| &mut entries[index].1);
-                }
-                Node::Inner(children) => {
-                    let index = child_for(children, key);
-                    node = &mut children[index].1;
-                }
             }
         }
     }
@@ -102,7 +98,7 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         let root = self.root.get_or_insert_with(|| Arc::new(Node::Leaf(Vec::new())));
         let (previous, right) = Arc::make_mut(root).insert(key, value);
         if let Some(right) = right {
-            let left = (root.first_key().clone(), root.clone());
+            let left = (root.first_key().clone(), root.clone(), root.summary());
             *root = Arc::new(Node::Inner(alloc::vec![left, right.into_child()]));
         }
         self.len += usize::from(previous.is_none());
@@ -119,22 +115,19 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
             self.root = None;
         }
         while let Some(Node::Inner(children)) = self.root.as_deref()
-            && let [(_, only)] = &children[..]
+            && let [(_, only, _)] = &children[..]
         {
             self.root = Some(only.clone());
         }
         Some(value)
     }
 
-    /// Calls `change` with every entry, in ascending order.
-    pub fn for_each_mut(&mut self, mut change: impl FnMut(&K, &mut V)) {
-        if let Some(root) = &mut self.root {
-            Arc::make_mut(root).for_each_mut(&mut change);
-        }
+    pub fn root(&self) -> Option<Subtree<'_, K, V, S>> {
+        self.root.as_deref().map(Subtree)
     }
 
     /// A range whose end precedes its start is empty.
-    pub fn range(&self, range: impl RangeBounds<K>) -> Range<'_, K, V> {
+    pub fn range(&self, range: impl RangeBounds<K>) -> Range<'_, K, V, S> {
         let is_before_start = |key: &K| !(range.start_bound(), Bound::Unbounded).contains(key);
         let is_before_end = |key: &K| (Bound::Unbounded, range.end_bound()).contains(key);
         let root = self.root.as_deref();
@@ -159,6 +152,34 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     }
 }
 
+/// A change in place would leave summaries out of date.
+impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
+    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
+        let mut node = self.root.as_mut()?;
+        loop {
+            match Arc::make_mut(node) {
+                Node::Leaf(entries) => {
+                    return search(entries, key).ok().map(|index| &mut entries[index].1);
+                }
+                Node::Inner(children) => {
+                    let index = child_for(children, key);
+                    node = &mut children[index].1;
+                }
+            }
+        }
+    }
+
+    /// Calls `change` with every entry, in ascending order.
+    pub fn for_each_mut(&mut self, mut change: impl FnMut(&K, &mut V)) {
+        if let Some(root) = &mut self.root {
+            Arc::make_mut(root).for_each_mut(&mut change);
+        }
+    }
+}
+
 impl<K: Ord + Clone + Borrow<Q>, V: Clone, Q: Ord + ?Sized> Index<&Q> for CowMap<K, V> {
     type Output = V;
 
@@ -173,7 +194,7 @@ impl<K: Ord + Clone, V: Clone + PartialEq> PartialEq for CowMap<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> Node<K, V> {
+impl<K: Ord + Clone, V: Clone, S: Summary<V>> Node<K, V, S> {
     fn width(&self) -> usize {
         match self {
             Node::Leaf(entries) => entries.len(),
@@ -188,8 +209,17 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         }
     }
 
-    fn into_child(self) -> Child<K, V> {
-        (self.first_key().clone(), Arc::new(self))
+    fn summary(&self) -> S {
+        let summary = match self {
+            Node::Leaf(entries) => entries.iter().map(|(_, value)| S::of(value)).reduce(S::merge),
+            Node::Inner(children) => children.iter().map(|child| child.2).reduce(S::merge),
+        };
+        summary.expect("no node is empty")
+    }
+
+    fn into_child(self) -> Child<K, V, S> {
+        let summary = self.summary();
+        (self.first_key().clone(), Arc::new(self), summary)
     }
 
     /// Returns the first entry for which `is_in_prefix` is false, with the rest of its leaf.
@@ -226,6 +256,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
             Node::Inner(children) => {
                 let index = child_for(children, &key);
                 let (previous, right) = Arc::make_mut(&mut children[index].1).insert(key, value);
+                children[index].2 = children[index].1.summary();
                 let right =
                     right.and_then(|it| insert_or_split(children, index + 1, it.into_child()));
                 (previous, right.map(Node::Inner))
@@ -242,10 +273,14 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
             Node::Inner(children) => {
                 let index = child_for(children, key);
                 let value = Arc::make_mut(&mut children[index].1).remove(key)?;
-                match children[index].1.width() {
-                    0 => drop(children.remove(index)),
-                    width if width < WIDTH_MAX / 4 => merge(children, index.saturating_sub(1)),
-                    _ => {}
+                let width = children[index].1.width();
+                if width == 0 {
+                    children.remove(index);
+                    return Some(value);
+                }
+                children[index].2 = children[index].1.summary();
+                if width < WIDTH_MAX / 4 {
+                    merge(children, index.saturating_sub(1));
                 }
                 Some(value)
             }
@@ -266,8 +301,8 @@ fn search<K: Borrow<Q>, V, Q: Ord + ?Sized>(entries: &[(K, V)], key: &Q) -> Resu
     entries.binary_search_by(|(other, _)| other.borrow().cmp(key))
 }
 
-fn child_for<K: Borrow<Q>, V, Q: Ord + ?Sized>(children: &[Child<K, V>], key: &Q) -> usize {
-    children[1..].partition_point(|(bound, _)| bound.borrow() <= key)
+fn child_for<K: Borrow<Q>, V, S, Q: Ord + ?Sized>(children: &[Child<K, V, S>], key: &Q) -> usize {
+    children[1..].partition_point(|(bound, ..)| bound.borrow() <= key)
 }
 
 /// Inserts an item. If `items` is full, splits it and returns the right part.
@@ -291,11 +326,12 @@ fn insert_or_split<T>(items: &mut Vec<T>, index: usize, item: T) -> Option<Vec<T
 }
 
 /// Merges child `left` with the next one, if there is one and they fit in one node.
-fn merge<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, left: usize) {
+fn merge<K: Ord + Clone, V: Clone, S: Summary<V>>(children: &mut Vec<Child<K, V, S>>, left: usize) {
     if children.get(left + 1).is_none_or(|it| children[left].1.width() + it.1.width() > WIDTH_MAX) {
         return;
     }
-    let (bound, right) = children.remove(left + 1);
+    let (bound, right, summary) = children.remove(left + 1);
+    children[left].2 = children[left].2.merge(summary);
     match (Arc::make_mut(&mut children[left].1), Arc::unwrap_or_clone(right)) {
         (Node::Leaf(left), Node::Leaf(right)) => left.extend(right),
         (Node::Inner(left), Node::Inner(mut right)) => {
@@ -306,17 +342,51 @@ fn merge<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, left: usize)
     }
 }
 
+/// A node of a [`CowMap`]. It has either entries or branches.
+#[derive(Debug)]
+pub struct Subtree<'a, K, V, S>(&'a Node<K, V, S>);
+
+/// A child of a [`Subtree`]. Its keys are in `start..end`, where `None` is the bound of its parent.
+#[derive(Debug)]
+pub struct Branch<'a, K, V, S> {
+    pub start: Option<&'a K>,
+    pub end: Option<&'a K>,
+    pub summary: S,
+    pub subtree: Subtree<'a, K, V, S>,
+}
+
+impl<'a, K: Ord + Clone, V: Clone, S: Summary<V>> Subtree<'a, K, V, S> {
+    /// The number of entries or branches.
+    pub fn width(&self) -> usize {
+        self.0.width()
+    }
+
+    pub fn entries(&self) -> &'a [(K, V)] {
+        if let Node::Leaf(entries) = self.0 { entries } else { &[] }
+    }
+
+    pub fn branches(&self) -> impl Iterator<Item = Branch<'a, K, V, S>> {
+        let children = if let Node::Inner(children) = self.0 { &children[..] } else { &[] };
+        children.iter().enumerate().map(|(index, (start, node, summary))| Branch {
+            start: (index > 0).then_some(start),
+            end: children.get(index + 1).map(|next| &next.0),
+            summary: *summary,
+            subtree: Subtree(node),
+        })
+    }
+}
+
 /// Iterates over a range of a [`CowMap`]. It finds each further leaf from the root.
 #[derive(Clone, Debug)]
-pub struct Range<'a, K, V> {
-    root: Option<&'a Node<K, V>>,
+pub struct Range<'a, K, V, S = ()> {
+    root: Option<&'a Node<K, V, S>>,
     /// `front` starts with the first remaining entry, and `back` ends with the last. Both are empty
     /// if none remains.
     front: &'a [(K, V)],
     back: &'a [(K, V)],
 }
 
-impl<'a, K: Ord + Clone, V: Clone> Iterator for Range<'a, K, V> {
+impl<'a, K: Ord + Clone, V: Clone, S: Summary<V>> Iterator for Range<'a, K, V, S> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -332,7 +402,7 @@ impl<'a, K: Ord + Clone, V: Clone> Iterator for Range<'a, K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> DoubleEndedIterator for Range<'_, K, V> {
+impl<K: Ord + Clone, V: Clone, S: Summary<V>> DoubleEndedIterator for Range<'_, K, V, S> {
     fn next_back(&mut self) -> Option<Self::Item> {
         let (entry @ (key, value), rest) = self.back.split_last()?;
         if core::ptr::eq(entry, self.front.first()?) {
@@ -347,12 +417,12 @@ impl<K: Ord + Clone, V: Clone> DoubleEndedIterator for Range<'_, K, V> {
 }
 
 /// A [`Range`] of known length.
-struct Iter<'a, K, V> {
-    range: Range<'a, K, V>,
+struct Iter<'a, K, V, S> {
+    range: Range<'a, K, V, S>,
     len: usize,
 }
 
-impl<'a, K: Ord + Clone, V: Clone> Iterator for Iter<'a, K, V> {
+impl<'a, K: Ord + Clone, V: Clone, S: Summary<V>> Iterator for Iter<'a, K, V, S> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -364,13 +434,13 @@ impl<'a, K: Ord + Clone, V: Clone> Iterator for Iter<'a, K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> DoubleEndedIterator for Iter<'_, K, V> {
+impl<K: Ord + Clone, V: Clone, S: Summary<V>> DoubleEndedIterator for Iter<'_, K, V, S> {
     fn next_back(&mut self) -> Option<Self::Item> {
         self.range.next_back().inspect(|_| self.len -= 1)
     }
 }
 
-impl<K: Ord + Clone, V: Clone> ExactSizeIterator for Iter<'_, K, V> {}
+impl<K: Ord + Clone, V: Clone, S: Summary<V>> ExactSizeIterator for Iter<'_, K, V, S> {}
 
 #[derive(Clone, Debug)]
 pub struct CowSet<K>(CowMap<K, ()>);

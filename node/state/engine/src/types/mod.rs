@@ -26,6 +26,7 @@ mod simd;
 mod size;
 mod sorted_set;
 pub mod stream;
+pub mod suggestions;
 mod table;
 
 pub use cow_map::{CowMap, CowSet};

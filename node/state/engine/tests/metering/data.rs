@@ -33,6 +33,7 @@ pub fn keys(group: Group) -> &'static [&'static str] {
         Group::Hash => &["hash", "hash:long", "hash:%n", "absent"],
         Group::Stream => &["stream", "stream:groups", "stream:long", "stream:%n", "absent"],
         Group::Bloom => &["bloom", "bloom:layers", "absent"],
+        Group::Suggestion => &["suggestions", "absent"],
         Group::Json => &[
             "json:array",
             "json:objects",
@@ -89,6 +90,7 @@ fn commands(Scale { elements, repetitions, filter_repetitions }: Scale) -> Vec<S
             ))
         ),
     ];
+    lines.extend((1..=elements).map(|n| format!("FT.SUGADD suggestions e{n} {n}")));
     for key in ["stream", "stream:groups"] {
         lines.extend((1..=elements).map(|n| format!("XADD {key} {n}-0 f 1")));
     }

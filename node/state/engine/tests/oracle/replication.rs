@@ -155,7 +155,7 @@ pub fn requests_for_all_writes(
         // The reference servers are built without modules.
         let is_data_command = !matches!(
             command.spec.group,
-            Group::Scripting | Group::Server | Group::Bloom | Group::Json
+            Group::Scripting | Group::Server | Group::Bloom | Group::Json | Group::Suggestion
         );
         let is_internal = command.spec.flags.has(Flags::INTERNAL);
         let is_propagated = !is_internal && command.spec.name != SKIPPED;

@@ -16,7 +16,7 @@ use crate::support::allocator::measure;
 use crate::support::reply::Reply;
 use crate::support::session::Session;
 
-const TYPES: [Group; 8] = [
+const TYPES: [Group; 9] = [
     Group::String,
     Group::List,
     Group::Set,
@@ -25,6 +25,7 @@ const TYPES: [Group; 8] = [
     Group::Stream,
     Group::Bloom,
     Group::Json,
+    Group::Suggestion,
 ];
 /// A value, and its copies.
 const KEYS: [&str; 3] = ["{k}", "{k}1", "{k}2"];
@@ -105,6 +106,12 @@ fn requests(group: Group, shape: Shape, count: usize, is_variant: bool) -> Vec<S
         (Group::Json, false) => format!("JSON.SET {{k}} $ [{}]", plain(",")),
         (Group::Json, true) => {
             format!("JSON.SET {{k}} $ {{{}}}", join(",", &|at, it| format!("\"{at}\":{it}")))
+        }
+        (Group::Suggestion, false) => {
+            join("\n", &|at, it| format!("FT.SUGADD {{k}} {at}{it:.200} 1"))
+        }
+        (Group::Suggestion, true) => {
+            join("\n", &|at, it| format!("FT.SUGADD {{k}} É{at} 1 PAYLOAD {it}"))
         }
         _ => unreachable!("not a type"),
     };

@@ -100,7 +100,7 @@ const ABSENT: &str = "absent";
 const TRIM_LEN: &str = "99990";
 
 /// One key of each type, and the command that returns its number of elements.
-pub const KEYS: [(&str, &str); 8] = [
+pub const KEYS: [(&str, &str); 9] = [
     ("list", "LLEN"),
     ("set", "SCARD"),
     ("zset", "ZCARD"),
@@ -109,6 +109,7 @@ pub const KEYS: [(&str, &str); 8] = [
     ("string", "STRLEN"),
     ("bloom", "BF.CARD"),
     ("json", "JSON.ARRLEN"),
+    ("suggestions", "FT.SUGLEN"),
 ];
 
 /// A script that creates a template of each of [`KEYS`], with `ARGV[1]` elements.
@@ -120,6 +121,7 @@ pub const FILL: &str = "local size = tonumber(ARGV[1])
         for n = first, math.min(first + 999, size) do
             elements[#elements + 1], pairs[#pairs + 1], pairs[#pairs + 2] = 'e' .. n, n, 'e' .. n
             redis.call('XADD', 'template:stream', n .. '-1', 'f', 'v')
+            redis.call('FT.SUGADD', 'template:suggestions', 'e' .. n, n)
         end
         redis.call('RPUSH', 'template:list', unpack(elements))
         redis.call('SADD', 'template:set', unpack(elements))
@@ -157,6 +159,7 @@ pub fn cases(engine: &Engine, rng: &mut Rng) -> Vec<Case> {
             Group::Stream => "stream",
             Group::Bloom => "bloom",
             Group::Json => "json",
+            Group::Suggestion => "suggestions",
             Group::String | Group::Bitmap | Group::HyperLogLog => "string",
             _ => "list",
         };
@@ -193,7 +196,7 @@ fn value(arg: &Arg, key: &'static str) -> Option<&'static str> {
         (ArgKind::Integer, name) if name.contains("seconds") => "100000000",
         (ArgKind::String, "group") => "g",
         (ArgKind::String, "consumer") => "c",
-        (ArgKind::String, "member" | "element" | "pivot") => "e1",
+        (ArgKind::String, "member" | "element" | "pivot" | "prefix") => "e1",
         (ArgKind::String, "id" | "start" | "end") if key == "stream" => "2-1",
         (ArgKind::Integer | ArgKind::Double | ArgKind::String, _) => "1",
         _ => return None,

@@ -139,6 +139,8 @@ pub enum Group {
     Bloom,
     Json,
     Search,
+    /// Suggestion dictionaries, which are keys, unlike search indexes.
+    Suggestion,
     PubSub,
     Transactions,
     /// Scripts and functions.
@@ -165,6 +167,7 @@ impl Group {
             Self::Bloom => "bf",
             Self::Json => "json",
             Self::Search => "search",
+            Self::Suggestion => "suggestion",
             Self::PubSub => "pubsub",
             Self::Transactions => "transactions",
             Self::Scripting => "scripting",
@@ -189,7 +192,7 @@ impl Group {
             Self::Stream => Categories::STREAM,
             Self::Bloom => Categories::BLOOM,
             Self::Json => Categories::JSON,
-            Self::Search => Categories::SEARCH,
+            Self::Search | Self::Suggestion => Categories::SEARCH,
             Self::Transactions => Categories::TRANSACTION,
             Self::Scripting => Categories::SCRIPTING,
             Self::Connection => Categories::CONNECTION,

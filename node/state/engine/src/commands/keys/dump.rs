@@ -14,6 +14,7 @@ use crate::command::spec::{
 };
 use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
+use crate::keyspace::boxed::Boxed;
 use crate::keyspace::rdb::{self, RdbError};
 use crate::keyspace::{Key, Value, ValueBuilder, ValueRef};
 use crate::types::{Encoding, Hash, HashLimits, SetLimits, SortedSetLimits};
@@ -189,12 +190,18 @@ fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) 
     Ok(())
 }
 
+fn is_unknown_before_version_4(kind: u8, value: rdb::Input<'_>) -> bool {
+    rdb::is_new_in_version_4(kind, &value)
+        || Boxed::for_rdb_type(kind, value)
+            .is_ok_and(|it| it.0.min_engine_version() >= SAFE_DEFAULTS)
+}
+
 /// Decodes a `DUMP` payload and charges its decoded size to the log entry's memory budget.
 fn decode_payload(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::LoadedValue> {
     // The errors are those of older replicas, which record the reply to a forwarded request too.
     if !cx.supports(SAFE_DEFAULTS)
         && let [kind, value @ ..] = payload
-        && rdb::is_new_in_version_4(*kind, &rdb::Input::new(value))
+        && is_unknown_before_version_4(*kind, rdb::Input::new(value))
     {
         return Err(rdb::parse_footer(payload).map_or(BAD_VERSION_OR_CHECKSUM, |_| BAD_DATA));
     }

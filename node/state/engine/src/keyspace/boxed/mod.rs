@@ -9,6 +9,7 @@
 mod bloom;
 mod json;
 pub(crate) mod stream;
+mod suggestions;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -20,6 +21,7 @@ use crate::keyspace::{Collection, Value, ValueMut, ValueRef};
 use crate::types::Stream;
 use crate::types::bloom::BloomFilter;
 use crate::types::json::Document;
+use crate::types::suggestions::Suggestions;
 
 /// The interface of a boxed data type. Results that are not described as *local* must
 /// be equal on all replicas, because they can decide the outcome of a command.
@@ -172,6 +174,7 @@ impl Boxed {
             kind::MODULE | kind::MODULE_PRE_GA => match (kind, encoding.length()?) {
                 (kind::MODULE, bloom::TYPE_ID) => Ok(Self::new(BloomFilter::default())),
                 (kind::MODULE, json::TYPE_ID) => Ok(Self::new(Document::default())),
+                (kind::MODULE, suggestions::TYPE_ID) => Ok(Self::new(Suggestions::default())),
                 (kind::MODULE, type_id) if module::is_same_type(type_id, json::TYPE_ID) => {
                     Err(RdbError::JsonEncoding)
                 }
