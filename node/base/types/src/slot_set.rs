@@ -131,9 +131,13 @@ impl SlotSet {
     /// Adds a range written as `first-last`, or a single slot. Returns `None` without changes if
     /// the text is invalid.
     pub fn add_range(&mut self, text: &str) -> Option<()> {
-        text.parse::<SlotRange>().ok()?.slots().for_each(|slot| {
-            self.insert(slot);
-        });
+        let range: SlotRange = text.parse().ok()?;
+        let (first, last) = (range.start().index(), range.end().index());
+        for index in first / WORD_BITS..=last / WORD_BITS {
+            let below = first.saturating_sub(index * WORD_BITS);
+            let above = ((index + 1) * WORD_BITS - 1).saturating_sub(last);
+            self.words[index] |= u64::MAX << below & u64::MAX >> above;
+        }
         Some(())
     }
 }
@@ -143,6 +147,15 @@ mod tests {
     use alloc::string::ToString;
 
     use super::*;
+
+    #[test]
+    fn a_range_adds_exactly_its_slots() {
+        for (start, end) in [(0, 0), (3, 63), (63, 64), (64, 127), (70, 300), (0, 16383)] {
+            let (range, mut set) = (SlotRange::new(start, end).unwrap(), SlotSet::default());
+            set.add_range(&range.to_string()).unwrap();
+            assert_eq!(set, range.slots().collect());
+        }
+    }
 
     #[test]
     fn ranges_round_trip_through_text() {

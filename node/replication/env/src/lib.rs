@@ -11,6 +11,7 @@ mod seeds;
 mod tasks;
 mod threads;
 mod ticks;
+mod time_slice;
 mod transport;
 
 use std::rc::Rc;
@@ -29,6 +30,7 @@ pub use self::threads::{
     Durability, Offload, SyncerFactory, ThreadSpawner, spawn_thread, sync_inline, sync_on_threads,
 };
 pub use self::ticks::{next_tick, set_tick_origin};
+pub use self::time_slice::LongTimeSlice;
 pub use self::transport::{Tcp, Transport};
 
 /// The clocks that a node reads besides tokio's monotonic one.

@@ -1,4 +1,7 @@
 //! Sets of the documents of one segment, or of the vectors of one field.
+#![expect(clippy::inline_always, reason = "only inlined code uses the selected CPU features")]
+
+use fearless_simd::{Level, dispatch};
 
 /// A bit for each number up to the greatest member. The empty set has no allocation.
 #[derive(Clone, Debug, Default)]
@@ -14,6 +17,18 @@ pub(crate) fn bits_of(mut word: u64) -> impl Iterator<Item = u32> {
         word &= word - 1;
         Some(bit)
     })
+}
+
+#[inline]
+pub(crate) fn has_bit(words: &[u64], bit: u32) -> bool {
+    words.get(bit as usize / 64).is_some_and(|word| word >> (bit % 64) & 1 == 1)
+}
+
+/// Runs code that counts bits, which is much faster with an instruction that not every CPU has. The
+/// code must be inlined.
+#[inline(always)]
+pub(crate) fn counting_bits<T>(run: impl FnOnce() -> T) -> T {
+    dispatch!(Level::new(), _ => run())
 }
 
 impl BitSet {
@@ -33,7 +48,7 @@ impl BitSet {
 
     #[inline]
     pub fn contains(&self, member: u32) -> bool {
-        self.words.get(member as usize / 64).is_some_and(|word| word >> (member % 64) & 1 == 1)
+        has_bit(&self.words, member)
     }
 
     #[inline]
@@ -43,8 +58,11 @@ impl BitSet {
 
     #[inline]
     pub fn insert_if(&mut self, member: u32, condition: bool) {
-        let index = member as usize / 64;
-        self.words_mut(index + 1)[index] |= u64::from(condition) << (member % 64);
+        let (index, bit) = (member as usize / 64, u64::from(condition) << (member % 64));
+        match self.words.get_mut(index) {
+            Some(word) => *word |= bit,
+            None => self.words_mut(index + 1)[index] |= bit,
+        }
     }
 
     /// Returns whether it was a member.
@@ -57,7 +75,16 @@ impl BitSet {
     }
 
     pub fn len(&self) -> usize {
-        self.words.iter().map(|word| word.count_ones() as usize).sum()
+        counting_bits(
+            #[inline(always)]
+            || {
+                let mut len = 0;
+                for word in &self.words {
+                    len += word.count_ones() as usize;
+                }
+                len
+            },
+        )
     }
 
     pub fn is_empty(&self) -> bool {
@@ -76,19 +103,6 @@ impl BitSet {
         let index = start as usize / 64;
         let word = self.words.get(index).map_or(0, |word| word & u64::MAX << (start % 64));
         Members { words: &self.words, index, word }
-    }
-
-    /// Iterates over the members that have these [ranks](Ranks), which must ascend.
-    pub fn select(&self, ranks: &[usize]) -> impl Iterator<Item = u32> {
-        let (mut index, mut before) = (0, 0);
-        ranks.iter().map(move |rank| {
-            while before + self.words[index].count_ones() as usize <= *rank {
-                before += self.words[index].count_ones() as usize;
-                index += 1;
-            }
-            index as u32 * 64
-                + bits_of(self.words[index]).nth(rank - before).expect("it was counted")
-        })
     }
 
     /// The least number from `start` on that is not a member.
@@ -136,6 +150,16 @@ pub(crate) struct Members<'a> {
     word: u64,
 }
 
+impl Members<'_> {
+    /// Takes the next members, of which there must be enough.
+    pub fn fill(&mut self, out: &mut [u32]) {
+        // A local copy stays in registers.
+        let mut members = Members { ..*self };
+        out.fill_with(|| members.next().expect("there are enough"));
+        *self = members;
+    }
+}
+
 impl Iterator for Members<'_> {
     type Item = u32;
 
@@ -152,37 +176,52 @@ impl Iterator for Members<'_> {
 }
 
 /// Numbers the members of a set from zero, so that an array can have an element for each.
-pub(crate) struct Ranks<'a> {
-    words: &'a [u64],
-    /// The number of members before each word.
-    starts: Vec<u32>,
+pub(crate) struct Ranks {
+    /// Each word of the set, with the number of members before it.
+    words: Vec<(u64, usize)>,
     len: usize,
 }
 
-impl<'a> Ranks<'a> {
-    pub fn new(set: &'a BitSet) -> Self {
-        let mut len = 0;
-        let count = |word: &u64| {
-            let start = len;
-            len += word.count_ones();
-            start
-        };
-        Ranks {
-            words: &set.words,
-            starts: set.words.iter().map(count).collect(),
-            len: len as usize,
-        }
+impl Ranks {
+    pub fn new(set: &BitSet) -> Self {
+        let (mut words, mut len) = (vec![(0, 0); set.words.len()], 0);
+        counting_bits(
+            #[inline(always)]
+            || {
+                for (entry, word) in words.iter_mut().zip(&set.words) {
+                    *entry = (*word, len);
+                    len += word.count_ones() as usize;
+                }
+            },
+        );
+        Ranks { words, len }
     }
 
     pub fn len(&self) -> usize {
         self.len
     }
 
+    /// Returns a function for the number of members below a member.
+    #[inline(always)]
+    pub fn ranker(&self) -> impl Fn(u32) -> usize + Copy {
+        let words = &self.words[..];
+        #[inline(always)]
+        move |member| {
+            let (word, before) = words[member as usize / 64];
+            before + (word & !(u64::MAX << (member % 64))).count_ones() as usize
+        }
+    }
+
     /// The number of members below a member.
     #[inline]
     pub fn of(&self, member: u32) -> usize {
-        let index = member as usize / 64;
-        (self.starts[index] + (self.words[index] & !(u64::MAX << (member % 64))).count_ones())
-            as usize
+        self.ranker()(member)
+    }
+
+    /// The inverse of [`Ranks::of`].
+    pub fn member(&self, rank: usize) -> u32 {
+        let index = self.words.partition_point(|(_, before)| *before <= rank) - 1;
+        let (word, before) = self.words[index];
+        index as u32 * 64 + bits_of(word).nth(rank - before).expect("the rank is that of a member")
     }
 }

@@ -175,6 +175,14 @@ impl Request {
     pub fn needs_statistics(&self) -> bool {
         self.selection().is_some_and(Selection::needs_statistics)
     }
+
+    /// Whether a shard that has returned these statistics can contribute to the reply.
+    pub fn needs_part(&self, statistics: &Statistics) -> bool {
+        match &self.operation {
+            Operation::Search(search) => search.selection.may_match(statistics),
+            _ => true,
+        }
+    }
 }
 
 impl Index {

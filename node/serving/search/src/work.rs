@@ -89,6 +89,24 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
+    /// Runs `task`, and fails with `error` if its estimated duration exceeds `limit_ns`.
+    pub fn limited<T>(
+        &mut self,
+        limit_ns: usize,
+        error: impl FnOnce() -> Error,
+        task: impl FnOnce(&mut Work<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let (mut total_ns, mut outer) = (0, Ok(()));
+        let checkpoint = &mut |estimate_ns: usize| {
+            outer = self.spend(estimate_ns.saturating_sub(total_ns));
+            total_ns = total_ns.max(estimate_ns);
+            if outer.is_ok() && total_ns <= limit_ns { Ok(()) } else { Err(Interrupted) }
+        };
+        let result = task(&mut Work::new(checkpoint, usize::MAX));
+        outer?;
+        if total_ns > limit_ns { Err(error()) } else { result }
+    }
+
     /// Runs `task`, and then releases what it has reserved.
     pub fn temporarily<T>(&mut self, task: impl FnOnce(&mut Self) -> T) -> T {
         let bytes_left = self.bytes_left;

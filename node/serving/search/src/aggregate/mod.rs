@@ -8,6 +8,7 @@
 //!
 //! Source: <https://redis.io/docs/latest/develop/ai/search-and-query/advanced-concepts/aggregations/>.
 
+mod classes;
 mod clauses;
 mod cursors;
 mod dates;
@@ -27,8 +28,6 @@ mod sum;
 mod tests;
 mod value;
 
-use std::collections::BTreeSet;
-
 use self::clauses::Clauses;
 pub use self::cursors::{CursorAccess, Cursors};
 pub(crate) use self::filter::IndexFilter;
@@ -39,8 +38,7 @@ pub use self::output::Aggregation;
 pub(crate) use self::pipeline::Rows;
 use self::pipeline::{Row, row_bytes};
 use self::plan::Plan;
-use self::reader::{Document, RowReader};
-use self::reducers::Reducer;
+use self::reader::RowReader;
 use self::value::Value;
 use crate::arguments::Arguments;
 use crate::codec::{Decoder, Encoder};
@@ -51,8 +49,6 @@ use crate::part::{Content, Part};
 use crate::request::{Execution, Operation, PARSED_BYTES_PER_BYTE, Request};
 use crate::select::{Options, Selection};
 use crate::work::{Checkpoint, Work};
-
-const BATCH_LEN: usize = 512;
 
 #[derive(Debug)]
 pub(crate) struct Aggregate {
@@ -147,80 +143,18 @@ impl Aggregate {
     ) -> Result {
         work.expect(10 * reader.len())?;
         let class_count = reader.class_count(&grouping.keys);
-        let Some(class_count) = class_count.filter(|_| self.plan.computations.is_empty()) else {
-            for document in reader.documents() {
-                if let Some(row) = reader.computed_row(document, work)? {
-                    groups.add_row(grouping, &row, reader.key(document), work)?;
-                    work.release(row_bytes(&row));
-                }
-            }
-            return Ok(());
-        };
-        let mut row = vec![Value::Missing; self.plan.inputs.len()];
-        // The groups of each class of documents, as a range of `positions`. Only the first document of
-        // a class has to be read and looked up. It also has the least key.
-        let (mut known, mut positions) = (vec![0..0; class_count], Vec::new());
-        let mut batch = Vec::with_capacity(BATCH_LEN);
+        if let Some(count) = class_count.filter(|_| self.plan.computations.is_empty()) {
+            let row = vec![Value::Missing; self.plan.inputs.len()];
+            return classes::add_groups(reader, (grouping, groups), count, row, work);
+        }
         for document in reader.documents() {
-            let range = &mut known[reader.class(&grouping.keys, document)];
-            if range.start == range.end {
-                range.start = positions.len();
-                reader.read(&grouping.keys, document, &mut row, work)?;
-                groups.locate(grouping, &row, reader.key(document), &mut positions, work)?;
-                range.end = positions.len();
-            }
-            for position in &positions[range.clone()] {
-                batch.push((document, *position));
-                if batch.len() == BATCH_LEN {
-                    reduce(reader, grouping, (&batch, &mut row), groups, work)?;
-                    batch.clear();
-                }
+            if let Some(row) = reader.computed_row(document, work)? {
+                groups.add_row(grouping, &row, reader.key(document), work)?;
+                work.release(row_bytes(&row));
             }
         }
-        reduce(reader, grouping, (&batch, &mut row), groups, work)
+        Ok(())
     }
-}
-
-/// Adds each document of a batch to the group at the position beside it. `row` is a buffer.
-///
-/// Numbers are read for the whole batch at once, so that their loads from memory overlap.
-fn reduce(
-    reader: &mut RowReader<'_>,
-    grouping: &Grouping,
-    (batch, row): (&[(Document, usize)], &mut [Value]),
-    groups: &mut Groups,
-    work: &mut Work<'_>,
-) -> Result {
-    let (mut numbers, mut others) = (Vec::with_capacity(batch.len()), Vec::new());
-    for (at, reducer) in grouping.reducers.iter().enumerate() {
-        work.spend(10 * batch.len())?;
-        numbers.clear();
-        if let Reducer::Count = reducer {
-            numbers.resize(batch.len(), Some(1.0));
-        } else if let Some(number_of) = reducer.numeric_input().and_then(|it| reader.numbers(it)) {
-            numbers.extend(batch.iter().map(|(document, _)| number_of(*document)));
-        } else {
-            others.push((at, reducer));
-        }
-        for ((_, position), number) in batch.iter().zip(&numbers) {
-            if let Some(number) = number {
-                reducer.add_number(groups.state(*position, at), *number, work)?;
-            }
-        }
-    }
-    let columns: BTreeSet<_> = others.iter().flat_map(|(_, reducer)| reducer.columns()).collect();
-    let columns = Vec::from_iter(columns);
-    for pairs in batch.chunk_by(|left, right| left.0 == right.0).take_while(|_| !others.is_empty())
-    {
-        let document = pairs[0].0;
-        reader.read(&columns, document, row, work)?;
-        for (_, position) in pairs {
-            for (at, reducer) in &others {
-                reducer.add(groups.state(*position, *at), row, reader.key(document), work)?;
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Combines the parts of all shards for `FT.AGGREGATE` or `FT.HYBRID`, in any order, and runs the

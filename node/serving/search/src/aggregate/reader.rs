@@ -7,6 +7,7 @@ use super::input::{Conversion, Input};
 use super::pipeline::{Row, row_bytes};
 use super::plan::Plan;
 use super::value::Value;
+use crate::bit_set::Members;
 use crate::definition::{Definition, FieldKind};
 use crate::error::Result;
 use crate::index::Index;
@@ -20,8 +21,8 @@ const KEPT_BYTES_MAX: usize = 256;
 /// A match, and the number of matches before it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Document {
-    id: DocumentId,
-    rank: usize,
+    pub id: DocumentId,
+    pub rank: usize,
 }
 
 /// Where the values of an input come from.
@@ -129,37 +130,39 @@ impl<'a> RowReader<'a> {
         self.matches.segment.key(document.id)
     }
 
-    /// The number of [classes](Self::class), if there are such and they are fewer than the matches.
+    pub fn ids(&self) -> Members<'a> {
+        self.matches.documents.iter()
+    }
+
+    /// The number of [classes](Self::classify), if there are such and they are fewer than the matches.
     pub fn class_count(&self, columns: &[usize]) -> Option<usize> {
         let multiply =
             |count: usize, column: &usize| count.checked_mul(self.origins[*column].class_count()?);
         columns.iter().try_fold(1, multiply).filter(|count| *count <= self.len)
     }
 
-    /// Documents of the same class have the same values in `columns`, which must have a
-    /// [count](Self::class_count).
-    #[inline]
-    pub fn class(&self, columns: &[usize], document: Document) -> usize {
-        columns.iter().fold(0, |class, column| {
-            let (len, ordinal) = match &self.origins[*column] {
-                Origin::Numbers { column, .. } => {
-                    (column.values.len(), column.ordinals(document.id).next())
-                }
-                Origin::Distinct { column, .. } => {
-                    (column.values.len(), column.ordinals(document.id).next())
-                }
+    /// Sets the class of each document. Those of one class have the same values in `columns`, which must
+    /// have a [count](Self::class_count).
+    pub fn classify(&self, columns: &[usize], ids: &[DocumentId], classes: &mut [u32]) {
+        classes.fill(0);
+        for origin in columns.iter().map(|column| &self.origins[*column]) {
+            let mut ordinals = ids.to_vec();
+            match origin {
+                Origin::Numbers { column, .. } => column.replace_by_ordinals(&mut ordinals),
+                Origin::Distinct { column, .. } => column.replace_by_ordinals(&mut ordinals),
                 _ => unreachable!("the columns have classes"),
-            };
-            class * (len + 1) + ordinal.unwrap_or(len)
-        })
+            }
+            let count = origin.class_count().expect("it is a column") as u32;
+            classes.iter_mut().zip(ordinals).for_each(|(class, it)| *class = *class * count + it);
+        }
     }
 
-    /// Returns a function for the number of a document in a column, if no document has to be read.
-    pub fn numbers(&self, column: usize) -> Option<impl Fn(Document) -> Option<f64> + use<'a>> {
-        let Origin::Numbers { column, exceptions: None } = self.origins[column] else {
-            return None;
-        };
-        Some(move |document: Document| column.of(document.id).next().map(from_ordered))
+    /// Returns the numbers of a column, if no document has to be read for them.
+    pub fn numbers(&self, column: usize) -> Option<&'a Column<u64>> {
+        match self.origins[column] {
+            Origin::Numbers { column, exceptions: None } => Some(column),
+            _ => None,
+        }
     }
 
     /// Reads some columns into a row, without reserving their memory.

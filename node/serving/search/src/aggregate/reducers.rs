@@ -144,35 +144,30 @@ impl Reducer {
                     work.release(TREE_ENTRY_BYTES + dropped.memory_bytes());
                 }
             }
-            (_, state) => {
-                value.to_number().map_or(Ok(()), |it| self.add_number(state, it, work))?
+            (_, State::Numbers(numbers)) => {
+                work.hold(2 * size_of::<f64>())?;
+                numbers.extend(value.to_number());
             }
+            (_, state) => value.to_number().into_iter().for_each(|it| self.add_number(state, it)),
         }
         Ok(())
     }
 
-    /// The column of its values, if it reads them only as numbers.
-    pub fn numeric_input(self) -> Option<usize> {
-        self.input().filter(|_| {
-            matches!(self.start(), State::Sum(_) | State::Extreme(_) | State::Numbers(_))
-        })
+    /// The column of its values, if it reads them only as numbers and its state does not grow.
+    pub fn summarized_input(self) -> Option<usize> {
+        self.input().filter(|_| matches!(self.start(), State::Sum(_) | State::Extreme(_)))
     }
 
-    /// It must have a [numeric input](Self::numeric_input), or be `COUNT`.
-    #[inline]
-    pub fn add_number(self, state: &mut State, number: f64, work: &mut Work<'_>) -> Result {
+    /// It must have a [summarized input](Self::summarized_input).
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would take as long as the addition")]
+    pub fn add_number(self, state: &mut State, number: f64) {
         match state {
-            State::Count(count) => *count += 1,
             State::Sum(sum) => sum.add(number),
             State::Extreme(least) if matches!(self, Self::Min(_)) => *least = least.min(number),
             State::Extreme(greatest) => *greatest = greatest.max(number),
-            State::Numbers(numbers) => {
-                work.hold(2 * size_of::<f64>())?;
-                numbers.push(number);
-            }
             _ => unreachable!("a state belongs to its reducer"),
         }
-        Ok(())
     }
 
     /// Keeps a row's order, origin and value if it precedes `first`.

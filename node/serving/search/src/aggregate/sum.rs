@@ -30,20 +30,24 @@ impl Sum {
         let (bits, fraction_bits) = (number.abs().to_bits(), f64::MANTISSA_DIGITS - 1);
         // This leaves the implicit bit of a normal number in `mantissa`.
         let exponent = (bits >> fraction_bits).saturating_sub(1);
-        let mantissa =
-            i128::from(bits - (exponent << fraction_bits)) << (exponent as u32 % LIMB_BITS);
-        self.add_limb(
-            (exponent as u32 / LIMB_BITS) as u8,
-            if number < 0.0 { -mantissa } else { mantissa },
-        );
+        let mantissa = (bits - (exponent << fraction_bits)).cast_signed();
+        let mantissa = if number.is_sign_negative() { -mantissa } else { mantissa };
+        // One multiplication is faster than a shift of 128 bits.
+        let value = i128::from(mantissa) * i128::from(1_i64 << (exponent as u32 % LIMB_BITS));
+        self.add_limb((exponent as u32 / LIMB_BITS) as u8, value);
     }
 
     #[inline]
     fn add_limb(&mut self, position: u8, value: i128) {
         match self.limbs.iter_mut().find(|limb| limb.0 == position) {
             Some(limb) => limb.1 = limb.1.wrapping_add(value),
-            None => self.limbs.push((position, value)),
+            None => self.push_limb(position, value),
         }
+    }
+
+    #[cold]
+    fn push_limb(&mut self, position: u8, value: i128) {
+        self.limbs.push((position, value));
     }
 
     pub fn merge(&mut self, other: &Sum) {

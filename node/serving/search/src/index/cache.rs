@@ -14,7 +14,7 @@ use crate::segment::Segment;
 use crate::work::Work;
 
 /// Its number changes with anything that a cache depends on, such as the division into words.
-const FORMAT: &str = concat!("quoris search cache 2 ", env!("CARGO_PKG_VERSION"));
+const FORMAT: &str = concat!("quoris search cache 3 ", env!("CARGO_PKG_VERSION"));
 
 impl Index {
     /// Increases with the work that a newer cache would save.

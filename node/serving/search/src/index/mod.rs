@@ -42,6 +42,7 @@ pub struct Index {
     /// The documents that have been added, removed or given a place in a graph, since the index was
     /// created or read from the cache.
     progress: u64,
+    changes: u64,
 }
 
 /// A key that an [`Index`] has a record of.
@@ -69,6 +70,7 @@ impl Index {
             failures_seen: 0,
             has_unconfirmed: false,
             progress: 0,
+            changes: 0,
         }
     }
 
@@ -124,6 +126,11 @@ impl Index {
     /// The number of indexed documents, in all slots.
     pub fn document_count(&self) -> usize {
         self.segments.iter().map(|segment| segment.live_count()).sum()
+    }
+
+    /// The number of changed keys that its updates have had, even if no indexed field has changed.
+    pub fn changes(&self) -> u64 {
+        self.changes
     }
 
     pub(crate) fn segments(&self) -> &[Arc<Segment>] {

@@ -101,6 +101,7 @@ impl Index {
         let work = &mut Work::new(checkpoint, usize::MAX);
         work.expect(2000 * changes.len())?;
         let mut index = Index { now_ms: *now_ms, ..self.clone() };
+        index.changes += changes.len() as u64;
         outcomes.iter().try_for_each(|outcome| index.install(outcome, work))?;
         let mut updater = Updater {
             base: self,

@@ -40,9 +40,15 @@ pub(crate) struct Search {
 /// What a reply has between the key and the content of each result.
 #[derive(Debug, Default)]
 struct Shown {
-    score: bool,
+    score: Option<ShownScore>,
     payload: bool,
     sort_key: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ShownScore {
+    Plain,
+    Explained,
 }
 
 #[derive(Debug)]
@@ -86,12 +92,13 @@ impl Search {
     ) -> Result<Self> {
         let (mut options, mut shown, mut styles) =
             (Options::new(), Shown::default(), Styles::default());
-        let (mut offset, mut limit, mut has_content) = (0, 10, true);
+        let (mut offset, mut limit, mut has_content, mut explains) = (0, 10, true, false);
         let (mut sort, mut returned, mut filters) = (None, None, Vec::new());
         while let Some(option) = arguments.keyword() {
             match option.as_str() {
                 "NOCONTENT" => has_content = false,
-                "WITHSCORES" => shown.score = true,
+                "WITHSCORES" => shown.score = Some(ShownScore::Plain),
+                "EXPLAINSCORE" => explains = true,
                 "WITHPAYLOADS" => shown.payload = true,
                 "WITHSORTKEYS" => shown.sort_key = true,
                 "HIGHLIGHT" | "SUMMARIZE" => styles.parse(definition, &option, &mut arguments)?,
@@ -114,7 +121,10 @@ impl Search {
                 _ => options.parse_option(&option, &mut arguments)?,
             }
         }
-        let is_scored = limit > 0 && (shown.score || sort.is_none());
+        if explains && shown.score.replace(ShownScore::Explained).is_none() {
+            return Err(invalid!("EXPLAINSCORE must be accompanied with WITHSCORES"));
+        }
+        let is_scored = limit > 0 && (shown.score.is_some() || sort.is_none());
         let mut selection = options.finish(definition, query, is_scored)?;
         filters.into_iter().for_each(|filter| selection.query.add_filter(filter));
         selection.is_highlighted = has_content && !styles.is_empty();

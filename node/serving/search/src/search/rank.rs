@@ -7,8 +7,8 @@ use quoris_engine::DocumentRef;
 use quoris_types::SLOT_COUNT;
 
 use super::rows::{Rank, Row, Rows};
-use super::{Attribute, Search, Sort, SortBy};
-use crate::bit_set::{BitSet, Ranks};
+use super::{Attribute, Search, ShownScore, Sort, SortBy};
+use crate::bit_set::BitSet;
 use crate::error::Result;
 use crate::index::Index;
 use crate::request::Execution;
@@ -92,11 +92,22 @@ impl Search {
         }
         while let Some(Candidate { rank, key, matches, id, .. }) = best.pop() {
             work.spend(300)?;
-            let mut row = Row { key: key.to_vec(), rank, payload: None, fields: Vec::new() };
+            let mut row = Row {
+                key: key.to_vec(),
+                rank,
+                explanation: None,
+                payload: None,
+                fields: Vec::new(),
+            };
             let is_skipped = is_only_shard && best.len() < self.offset;
             if (self.content.is_some() || self.shown.payload) && !is_skipped {
                 let document = index.document(matches.segment, id, work)?;
                 self.load(index, matches, id, document, &mut row, work)?;
+            }
+            if self.shown.score == Some(ShownScore::Explained) {
+                let explanation = all.explain(matches, (id, row.rank.score), work)?;
+                work.reserve(explanation.memory_bytes())?;
+                row.explanation = Some(Box::new(explanation));
             }
             result.best.push(row);
         }
@@ -123,14 +134,10 @@ impl Search {
         let leading = match (&self.sort, scores) {
             _ if self.selection.query.nearest.is_some() => None,
             (None, Scores::Equal(_)) => return Ok(first(count)),
-            (None, Scores::Each(scores)) => {
-                work.spend(scores.len() + documents.cost_ns())?;
-                let ranks = highest(scores, count, score_min);
-                return Ok(documents
-                    .select(&ranks)
-                    .zip(&ranks)
-                    .map(|(id, rank)| (id, scores[*rank]))
-                    .collect());
+            (None, Scores::Each(scores, ranks)) => {
+                work.spend(scores.len())?;
+                let best = highest(scores, count, score_min).into_iter();
+                return Ok(best.map(|rank| (ranks.member(rank), scores[rank])).collect());
             }
             (Some(Sort { by: SortBy::Number { field, .. }, is_descending }), _) => {
                 let column = columns[*field].numbers.as_deref();
@@ -146,8 +153,7 @@ impl Search {
                 first(usize::MAX)
             }
             (Some(ids), Scores::Equal(score)) => ids.into_iter().map(|id| (id, *score)).collect(),
-            (Some(ids), Scores::Each(scores)) => {
-                let ranks = Ranks::new(documents);
+            (Some(ids), Scores::Each(scores, ranks)) => {
                 ids.into_iter().map(|id| (id, scores[ranks.of(id)])).collect()
             }
         })
@@ -240,6 +246,7 @@ impl Search {
 /// Returns the positions of the `count` highest scores from `min` on, in ascending order. A tie goes
 /// to the lower position.
 fn highest(scores: &[f64], count: usize, min: f64) -> Vec<usize> {
+    const CHUNK_LEN: usize = 32;
     let mut best = Vec::new();
     let keep_best = |best: &mut Vec<usize>| {
         let order = |left: &usize, right: &usize| {
@@ -249,12 +256,20 @@ fn highest(scores: &[f64], count: usize, min: f64) -> Vec<usize> {
         best.truncate(count);
         scores[worst]
     };
-    let mut to_beat = None;
-    for (position, score) in scores.iter().enumerate() {
-        if to_beat.map_or(*score >= min, |to_beat| *score > to_beat) {
-            best.push(position);
-            if best.len() / 2 >= count {
-                to_beat = Some(keep_best(&mut best));
+    let mut to_beat = min.next_down();
+    for (chunk, scores) in scores.chunks(CHUNK_LEN).enumerate() {
+        // Without a branch, this compares several scores at a time.
+        if scores.iter().filter(|score| **score > to_beat).count() == 0
+            && to_beat > f64::NEG_INFINITY
+        {
+            continue;
+        }
+        for (position, score) in (chunk * CHUNK_LEN..).zip(scores) {
+            if *score > to_beat || to_beat == f64::NEG_INFINITY {
+                best.push(position);
+                if best.len() / 2 >= count {
+                    to_beat = keep_best(&mut best);
+                }
             }
         }
     }

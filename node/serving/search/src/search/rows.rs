@@ -7,7 +7,7 @@ use quoris_resp::Writer;
 use super::{Search, Sort, SortBy};
 use crate::codec::{Decoder, Encoder};
 use crate::error::Result;
-use crate::select::Scorer;
+use crate::select::{Explanation, Scorer};
 use crate::value::SortKey;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -22,6 +22,7 @@ pub(crate) struct Rows {
 pub(super) struct Row {
     pub key: Vec<u8>,
     pub rank: Rank,
+    pub explanation: Option<Box<Explanation>>,
     pub payload: Option<Vec<u8>>,
     pub fields: Vec<(Vec<u8>, Vec<u8>)>,
 }
@@ -56,6 +57,7 @@ impl Rows {
                 out.bytes(value);
             });
         });
+        self.best.iter().flat_map(|row| &row.explanation).for_each(|it| it.encode(out));
     }
 
     pub fn decode(input: &mut Decoder<'_>) -> Result<Self> {
@@ -67,11 +69,20 @@ impl Rows {
                     score: input.number()?,
                     distance: input.number()?,
                 },
+                explanation: None,
                 payload: input.list::<_, Vec<_>>(Decoder::bytes)?.pop(),
                 fields: input.list(|input| Ok((input.bytes()?, input.bytes()?)))?,
             })
         };
-        Ok(Rows { total: input.integer()?, score_max: input.number()?, best: input.list(row)? })
+        let mut rows =
+            Rows { total: input.integer()?, score_max: input.number()?, best: input.list(row)? };
+        // All rows have an explanation, or none.
+        if !input.0.is_empty() {
+            for row in &mut rows.best {
+                row.explanation = Some(Box::new(Explanation::decode(input)?));
+            }
+        }
+        Ok(rows)
     }
 }
 
@@ -119,7 +130,8 @@ impl Search {
 
     pub fn write(&self, result: &Rows, out: &mut Writer<'_>) {
         let shown = &self.shown;
-        let optional = [shown.score, shown.payload, shown.sort_key, self.content.is_some()];
+        let optional =
+            [shown.score.is_some(), shown.payload, shown.sort_key, self.content.is_some()];
         let items = 1 + optional.into_iter().filter(|is_present| *is_present).count();
         // Redis takes the sort key from the loaded hash, unless the index stores it.
         let shows_numbers_as_text = self.content.as_ref().is_some_and(|it| it.has_all_fields)
@@ -151,9 +163,11 @@ impl Search {
             }
             label(out, "id");
             out.bulk(&row.key);
-            if shown.score {
+            if shown.score.is_some() {
                 label(out, "score");
+                row.explanation.iter().for_each(|_| out.array(2));
                 out.double(row.rank.score);
+                row.explanation.iter().for_each(|explanation| explanation.write(out));
             }
             if shown.payload {
                 label(out, "payload");

@@ -56,6 +56,19 @@ impl<T: Copy + Ord> Column<T> {
         cells.map(|cell| self.ordinals.get(cell))
     }
 
+    /// Replaces each of some documents by the ordinal of its first value. Without a value, that is the
+    /// number of distinct values.
+    pub fn replace_by_ordinals(&self, documents: &mut [u32]) {
+        let (ordinals, missing) = (self.ordinals.integers(), self.values.len());
+        if self.starts.is_none() {
+            documents.iter_mut().for_each(|it| *it = ordinals.get(*it as usize) as u32);
+        } else {
+            documents
+                .iter_mut()
+                .for_each(|it| *it = self.ordinals(*it).next().unwrap_or(missing) as u32);
+        }
+    }
+
     #[inline]
     pub fn of(&self, document: DocumentId) -> impl Iterator<Item = T> {
         self.ordinals(document).map(|ordinal| self.values[ordinal])

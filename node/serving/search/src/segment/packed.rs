@@ -43,8 +43,8 @@ impl<'a> Integers<'a> {
     #[inline]
     pub fn get(self, index: usize) -> usize {
         let bit = index * usize::from(self.width);
-        let word = self.bytes[bit / 8..].first_chunk().expect("padding follows");
-        (u64::from_le_bytes(*word) >> (bit % 8) & ((1 << self.width) - 1)) as usize
+        let word = self.bytes[bit / 8..bit / 8 + 8].try_into().expect("it has eight bytes");
+        (u64::from_le_bytes(word) >> (bit % 8) & ((1 << self.width) - 1)) as usize
     }
 }
 
@@ -66,8 +66,13 @@ impl Packed {
     }
 
     #[inline]
+    pub fn integers(&self) -> Integers<'_> {
+        Integers { bytes: &self.bytes, width: self.width }
+    }
+
+    #[inline]
     pub fn get(&self, index: usize) -> usize {
-        Integers { bytes: &self.bytes, width: self.width }.get(index)
+        self.integers().get(index)
     }
 
     /// The range from one integer to the next.

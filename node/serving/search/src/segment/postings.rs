@@ -14,7 +14,7 @@
 
 use super::DocumentId;
 use super::packed::{Integers, PADDING_BYTES, Packed, StringList, Strings, pack, width_of};
-use crate::bit_set::{BitSet, bits_of};
+use crate::bit_set::{BitSet, bits_of, has_bit};
 use crate::codec::{Decoder, Encoder};
 
 /// A term that one in this many documents has gets a bit for each.
@@ -193,6 +193,10 @@ impl Postings<'_> {
     /// Adds the documents that are in `within` to `out`.
     pub fn add_to(&self, within: &BitSet, out: &mut BitSet) {
         let Documents::Bits(words) = self.documents else {
+            // Growing the set for each document would take longer than the pass.
+            if let Documents::List(list) = self.documents {
+                out.words_mut(list.get(self.len - 1) / 64 + 1);
+            }
             return self.for_each(within, |document, _| out.insert(document));
         };
         let pairs = words.iter().zip(within.words());
@@ -216,19 +220,20 @@ impl Postings<'_> {
     /// Visits the documents that are in `within`, in ascending order, each with its index.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "only inlined code gets the features of the CPU")]
-    pub fn for_each(&self, within: &BitSet, mut visit: impl FnMut(DocumentId, usize)) {
+    pub fn for_each(self, within: &BitSet, mut visit: impl FnMut(DocumentId, usize)) {
+        let within = within.words();
         match self.documents {
             Documents::List(list) => {
                 for index in 0..self.len {
                     let document = list.get(index) as DocumentId;
-                    if within.contains(document) {
+                    if has_bit(within, document) {
                         visit(document, index);
                     }
                 }
             }
             Documents::Bits(words) => {
                 let (mut first, mut start) = (0, 0);
-                for (word, within) in words.iter().zip(within.words()) {
+                for (word, within) in words.iter().zip(within) {
                     let word = u64::from_le_bytes(*word);
                     for bit in bits_of(word & within) {
                         visit(

@@ -4,6 +4,7 @@
 //! [`Selection`]. Running that gives [`Matches`]: the documents, with their scores and distances.
 
 mod evaluate;
+mod explanation;
 mod fuzzy;
 mod geo;
 mod positions;
@@ -21,6 +22,7 @@ use quoris_resp::{excerpt, parse_i64};
 use quoris_types::SlotSet;
 
 use self::evaluate::Evaluator;
+pub(crate) use self::explanation::Explanation;
 pub(crate) use self::score::Scorer;
 use self::score::{SCORERS, Scoring};
 pub use self::statistics::Statistics;
@@ -31,7 +33,7 @@ use crate::bit_set::{BitSet, Ranks};
 use crate::definition::Definition;
 use crate::error::{Error, Result, invalid};
 use crate::index::Index;
-use crate::query::{self, Query, Syntax};
+use crate::query::{self, Node, Query, Syntax};
 use crate::request::Execution;
 use crate::segment::{DocumentId, Segment, Visible};
 use crate::text::Language;
@@ -116,9 +118,8 @@ impl<'a> Options<'a> {
                 if arguments.accept("SYNONYM")
                     || arguments.accept("SBSTEM")
                     || arguments.accept("DEFAULT") => {}
-            "FORMAT" | "EXPANDER" | "EXPLAINSCORE" => {
-                return Err(Error::unsupported(option));
-            }
+            "FORMAT" | "EXPANDER" => return Err(Error::unsupported(option)),
+            "EXPLAINSCORE" => return Err(invalid!("EXPLAINSCORE needs FT.SEARCH with WITHSCORES")),
             _ => return Err(invalid!("Unknown argument `{option}`")),
         }
         Ok(())
@@ -181,6 +182,24 @@ impl Selection {
 
     pub fn needs_statistics(&self) -> bool {
         self.scores_terms() && self.scorer != Scorer::DisjunctionMax
+    }
+
+    /// Whether the documents with these statistics can include a match.
+    pub fn may_match(&self, statistics: &Statistics) -> bool {
+        fn needs_term(node: &Node, counts_tags: bool) -> bool {
+            match node {
+                Node::Term(_) | Node::Nothing => true,
+                Node::Tags(_) => counts_tags,
+                Node::And(group) => group.children.iter().any(|it| needs_term(it, counts_tags)),
+                Node::Or(children) => children.iter().all(|it| needs_term(it, counts_tags)),
+                Node::Weighted(_, child) => needs_term(child, counts_tags),
+                _ => false,
+            }
+        }
+        // An invalid shape must fail on some shard.
+        !self.query.shapes.is_empty()
+            || statistics.has_terms()
+            || !needs_term(&self.query.root, self.query.scores_tags)
     }
 
     /// Returns the position of the vector clause whose distance has this name.
@@ -289,7 +308,7 @@ pub(crate) type MatchedWords = BTreeMap<Vec<u8>, Vec<(usize, usize)>>;
 pub(crate) enum Scores {
     Equal(f64),
     /// In the order of their numbers.
-    Each(Vec<f64>),
+    Each(Vec<f64>, Ranks),
 }
 
 impl Scores {
@@ -298,7 +317,7 @@ impl Scores {
     pub fn get(&self, rank: usize) -> f64 {
         match self {
             Scores::Equal(score) => *score,
-            Scores::Each(scores) => scores[rank],
+            Scores::Each(scores, _) => scores[rank],
         }
     }
 }
@@ -329,9 +348,13 @@ impl<'a> Matches<'a> {
         let (definition, selection, segment) =
             (self.index.definition(), self.selection, matches.segment);
         if selection.scores_terms() {
-            return Scoring::new(definition, selection, &self.statistics, matches)
-                .run(work)
-                .map(Scores::Each);
+            let mut scoring = Scoring::new(
+                definition,
+                selection,
+                &self.statistics,
+                (matches, &matches.documents),
+            );
+            return Ok(Scores::Each(scoring.run(work)?, scoring.into_ranks()));
         }
         let payloads = definition.payload_field.as_ref().zip(selection.payload.as_ref());
         let scores: Result<_> = match (selection.scorer, payloads) {
@@ -351,7 +374,29 @@ impl<'a> Matches<'a> {
                 .map(|id| work.spend(20).map(|()| segment.record(id).score))
                 .collect(),
         };
-        scores.map(Scores::Each)
+        Ok(Scores::Each(scores?, Ranks::new(&matches.documents)))
+    }
+
+    /// Explains the `score` of a match.
+    pub fn explain(
+        &self,
+        matches: &SegmentMatches<'_>,
+        (id, score): (DocumentId, f64),
+        work: &mut Work<'_>,
+    ) -> Result<Explanation> {
+        let (selection, document) = (self.selection, BitSet::from_iter([id]));
+        if !selection.scores_terms() {
+            return Ok(Explanation::without_terms(selection.scorer, score));
+        }
+        let mut scoring = Scoring::new(
+            self.index.definition(),
+            selection,
+            &self.statistics,
+            (matches, &document),
+        );
+        scoring.explanation = Some(Explanation::default());
+        scoring.run(work)?;
+        Ok(scoring.explanation.unwrap_or_default())
     }
 
     /// Returns the words and stems by which each document matches, in the order of the query.

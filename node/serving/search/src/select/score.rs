@@ -10,12 +10,11 @@
 //! Source: <https://redis.io/docs/latest/develop/ai/search-and-query/advanced-concepts/scoring/>.
 #![expect(clippy::inline_always, reason = "only inlined code uses the selected CPU features")]
 
-use fearless_simd::{Level, dispatch};
-
+use super::explanation::{Explanation, Leaf};
 use super::positions::{for_each_document, slop};
 use super::terms::Member;
 use super::{SegmentMatches, Selection, Statistics};
-use crate::bit_set::{BitSet, Ranks};
+use crate::bit_set::{BitSet, Ranks, counting_bits};
 use crate::definition::{Definition, FieldKind};
 use crate::error::Result;
 use crate::query::{Group, Node};
@@ -23,9 +22,9 @@ use crate::segment::{DocumentId, Postings};
 use crate::work::Work;
 
 /// The parameters of BM25. Redis has `k1` in single precision.
-const K1: f64 = 1.2_f32 as f64;
-const B: f64 = 0.75;
-const LEGACY_B: f64 = 0.5;
+pub(super) const K1: f64 = 1.2_f32 as f64;
+pub(super) const B: f64 = 0.75;
+pub(super) const LEGACY_B: f64 = 0.5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scorer {
@@ -71,10 +70,20 @@ impl Scorer {
 /// `saturation * frequency + constant + per_length * length`.
 #[derive(Clone, Copy)]
 struct Formula {
+    weight: f64,
+    inverse_frequency: f64,
     factor: f64,
     saturation: f64,
     constant: f64,
     per_length: f64,
+}
+
+impl Formula {
+    #[inline(always)]
+    fn part(self, frequency: f64, length: f32) -> f64 {
+        let Formula { factor, saturation, constant, per_length, .. } = self;
+        factor * frequency / (saturation * frequency + constant + per_length * f64::from(length))
+    }
 }
 
 pub(super) struct Scoring<'a> {
@@ -82,10 +91,13 @@ pub(super) struct Scoring<'a> {
     selection: &'a Selection,
     statistics: &'a Statistics,
     matches: &'a SegmentMatches<'a>,
-    ranks: Ranks<'a>,
+    /// The matches that get a score.
+    documents: &'a BitSet,
+    ranks: Ranks,
     /// The weighted frequency of an expansion with several members, by rank. It is zero between two.
     frequencies: Vec<f64>,
-    level: Level,
+    /// Present if the score of a single document is to be explained.
+    pub explanation: Option<Explanation>,
 }
 
 impl<'a> Scoring<'a> {
@@ -93,30 +105,39 @@ impl<'a> Scoring<'a> {
         definition: &'a Definition,
         selection: &'a Selection,
         statistics: &'a Statistics,
-        matches: &'a SegmentMatches<'a>,
+        (matches, documents): (&'a SegmentMatches<'a>, &'a BitSet),
     ) -> Self {
-        let ranks = Ranks::new(&matches.documents);
         Scoring {
             definition,
             selection,
             statistics,
             matches,
-            ranks,
+            documents,
+            ranks: Ranks::new(documents),
             frequencies: Vec::new(),
-            level: Level::new(),
+            explanation: None,
         }
     }
 
-    /// Returns the scores of the matches, in the order of their numbers.
-    pub fn run(mut self, work: &mut Work<'_>) -> Result<Vec<f64>> {
-        let (Selection { scorer, query, tanh_factor, .. }, matches) =
-            (self.selection, self.matches);
-        let (SegmentMatches { segment, documents, .. }, len) = (matches, self.ranks.len());
+    pub fn into_ranks(self) -> Ranks {
+        self.ranks
+    }
+
+    /// Returns the scores of the documents, in the order of their numbers.
+    pub fn run(&mut self, work: &mut Work<'_>) -> Result<Vec<f64>> {
+        let Selection { scorer, query, tanh_factor, .. } = self.selection;
+        let (segment, documents, len) = (self.matches.segment, self.documents, self.ranks.len());
         work.spend(2 * documents.cost_ns() + len)?;
         let mut scores = zeros(len);
         self.add(&query.root, 1.0, documents, &mut scores, work)?;
+        if let Some(explanation) = &mut self.explanation {
+            let score = segment.record(self.ranks.member(0)).score;
+            explanation.sum_up(*scorer, scores[0], score);
+        }
+        let mut factor = 1.0;
         match (scorer, &self.definition.score_field) {
             (Scorer::DisjunctionMax, _) => {}
+            (_, None) if *scorer == Scorer::Bm25Standard => factor = self.definition.score,
             (_, None) => scores.iter_mut().for_each(|score| *score *= self.definition.score),
             (_, Some(_)) => {
                 work.spend(20 * len)?;
@@ -132,19 +153,22 @@ impl<'a> Scoring<'a> {
             work.spend(20 * len)?;
             scores.iter_mut().for_each(|score| *score = libm::tanh(*score / tanh_factor));
         }
-        scores.iter_mut().for_each(|score| *score = if score.is_nan() { 0.0 } else { *score });
+        for score in &mut scores {
+            let product = *score * factor;
+            *score = if product.is_nan() { 0.0 } else { product };
+        }
         Ok(scores)
     }
 
     /// Lowers the scores by the distances between the children of the root, and by the size of the
     /// document.
-    fn divide(&self, scores: &mut [f64], work: &mut Work<'_>) -> Result {
-        let SegmentMatches { segment, documents, terms, .. } = self.matches;
+    fn divide(&mut self, scores: &mut [f64], work: &mut Work<'_>) -> Result {
+        let SegmentMatches { segment, terms, .. } = self.matches;
         let clauses = match &self.selection.query.root {
             Node::And(Group { children, .. }) | Node::Or(children) => &children[..],
             _ => &[],
         };
-        for_each_document(terms, clauses, documents, work, &mut |id, lists, work| {
+        for_each_document(terms, clauses, self.documents, work, &mut |id, lists, work| {
             let size = match self.selection.scorer {
                 Scorer::TfIdf => segment.tables.facts[id as usize].greatest_frequency,
                 Scorer::TfIdfByLength => segment.tables.lengths[id as usize],
@@ -152,7 +176,11 @@ impl<'a> Scoring<'a> {
             };
             // A document can match by a tag without having any words.
             if size > 0.0 {
-                scores[self.ranks.of(id)] /= slop(lists, work)? * f64::from(size);
+                let slop = slop(lists, work)?;
+                scores[self.ranks.of(id)] /= slop * f64::from(size);
+                if let Some(explanation) = &mut self.explanation {
+                    explanation.divide(self.selection.scorer, size, slop);
+                }
             }
             Ok(())
         })
@@ -221,9 +249,17 @@ impl<'a> Scoring<'a> {
     fn formula(&self, clause: usize, name: &[u8], weight: f64) -> Formula {
         let (scorer, statistics) = (self.selection.scorer, self.statistics);
         let (documents, average_length) = (statistics.documents(), statistics.average_length());
-        let factor =
-            weight * scorer.inverse_frequency(documents, statistics.frequency(clause, name));
-        let linear = Formula { factor, saturation: 0.0, constant: 1.0, per_length: 0.0 };
+        let inverse_frequency =
+            scorer.inverse_frequency(documents, statistics.frequency(clause, name));
+        let factor = weight * inverse_frequency;
+        let linear = Formula {
+            weight,
+            inverse_frequency,
+            factor,
+            saturation: 0.0,
+            constant: 1.0,
+            per_length: 0.0,
+        };
         match scorer {
             Scorer::DisjunctionMax => Formula { factor: weight, ..linear },
             Scorer::TfIdf | Scorer::TfIdfByLength => linear,
@@ -236,39 +272,70 @@ impl<'a> Scoring<'a> {
                 saturation: 1.0,
                 constant: K1 * (1.0 - B),
                 per_length: K1 * B / average_length,
+                ..linear
             },
         }
     }
 
+    /// Returns a function that adds the part of a document, given its frequency. It has copies of all
+    /// that it reads, which a loop can keep in registers.
     #[inline(always)]
-    fn add_part(&self, formula: Formula, id: DocumentId, frequency: f64, scores: &mut [f64]) {
-        let Formula { factor, saturation, constant, per_length } = formula;
-        let length = f64::from(self.matches.segment.tables.lengths[id as usize]);
-        let part = factor * frequency / (saturation * frequency + constant + per_length * length);
-        let score = &mut scores[self.ranks.of(id)];
-        *score = if self.selection.scorer == Scorer::DisjunctionMax {
-            score.max(part)
-        } else {
-            *score + part
-        };
+    fn adder<'s>(
+        &'s self,
+        formula: Formula,
+        scores: &'s mut [f64],
+    ) -> impl FnMut(DocumentId, f64) + 's {
+        let (lengths, rank_of) = (&self.matches.segment.tables.lengths[..], self.ranks.ranker());
+        let keeps_greatest = self.selection.scorer == Scorer::DisjunctionMax;
+        #[inline(always)]
+        move |id, frequency| {
+            let (part, score) =
+                (formula.part(frequency, lengths[id as usize]), &mut scores[rank_of(id)]);
+            *score = if keeps_greatest { score.max(part) } else { *score + part };
+        }
     }
 
-    /// Adds the parts of the documents of `postings`, whose `frequency` is given by their index.
+    /// Adds the parts of the documents of `postings`, whose `frequency` is given by their number and
+    /// their index.
     #[inline(always)]
     fn add_postings(
         &self,
         formula: Formula,
-        (postings, frequency): (&Postings<'_>, impl Fn(usize) -> f64),
+        (postings, mut frequency): (Postings<'_>, impl FnMut(DocumentId, usize) -> f64),
         within: &BitSet,
         scores: &mut [f64],
         work: &mut Work<'_>,
     ) -> Result {
         work.spend(150 + postings.cost_ns() + 2 * postings.len.min(scores.len()))?;
-        // Counting bits is much faster with an instruction that not every CPU has.
-        dispatch!(self.level, _ => postings.for_each(within, #[inline(always)] |id, index| {
-            self.add_part(formula, id, frequency(index), scores);
-        }));
+        counting_bits(
+            #[inline(always)]
+            move || {
+                let mut add = self.adder(formula, scores);
+                postings.for_each(
+                    within,
+                    #[inline(always)]
+                    move |id, index| add(id, frequency(id, index)),
+                );
+            },
+        );
         Ok(())
+    }
+
+    /// Notes a part of the score that is explained.
+    fn explain(&mut self, name: &[u8], formula: Formula, frequency: f64) {
+        let Some(explanation) = self.explanation.as_mut().filter(|_| frequency > 0.0) else {
+            return;
+        };
+        let length = self.matches.segment.tables.lengths[self.ranks.member(0) as usize];
+        let leaf = Leaf {
+            score: formula.part(frequency, length),
+            weight: formula.weight,
+            inverse_frequency: formula.inverse_frequency,
+            frequency,
+            length,
+            average_length: self.statistics.average_length(),
+        };
+        explanation.add(self.selection.scorer, name, &leaf);
     }
 
     fn add_expansion(
@@ -279,42 +346,61 @@ impl<'a> Scoring<'a> {
         scores: &mut [f64],
         work: &mut Work<'_>,
     ) -> Result {
+        work.spend(100)?;
         let (formula, fields) =
             (self.formula(term, members[0].name, weight), &self.definition.fields);
+        let terms = &self.matches.terms;
         let searched = || {
-            self.matches.terms.searched(term, members).map(|(member, postings)| {
+            terms.searched(term, members).map(|(member, postings)| {
                 let FieldKind::Text { weight } = fields[member.field].kind else {
                     unreachable!("it has words")
                 };
-                (if member.is_stem() { weight.min(1.0) } else { weight }, postings)
+                let weight = if member.is_stem() { weight.min(1.0) } else { weight };
+                // Converting a larger integer takes longer.
+                (postings, move |_, index| weight * f64::from(postings.frequency(index) as u32))
             })
         };
+        if self.explanation.is_some() {
+            let mut sum = 0.0;
+            for (postings, frequency) in searched() {
+                postings.for_each(within, |id, index| sum += frequency(id, index));
+            }
+            let mark = if members[0].is_stem() { &b"+"[..] } else { b"" };
+            self.explain(&[mark, members[0].word()].concat(), formula, sum);
+        }
         if members.len() == 1 {
-            return searched().try_for_each(|(weight, postings)| {
-                let frequency = |index| weight * postings.frequency(index) as f64;
-                self.add_postings(formula, (&postings, frequency), within, scores, work)
-            });
+            return searched()
+                .try_for_each(|it| self.add_postings(formula, it, within, scores, work));
         }
         let mut frequencies = std::mem::take(&mut self.frequencies);
         frequencies.resize(scores.len(), 0.0);
-        for (weight, postings) in searched() {
-            work.spend(2 * postings.cost_ns() + 6 * postings.len.min(scores.len()))?;
-            dispatch!(self.level, _ => postings.for_each(within, #[inline(always)] |id, index| {
-                frequencies[self.ranks.of(id)] += weight * postings.frequency(index) as f64;
-            }));
+        let (noted, rank_of) = (&mut frequencies[..], self.ranks.ranker());
+        for (postings, frequency) in searched() {
+            work.spend(postings.cost_ns() + 2 * postings.len.min(scores.len()))?;
+            let noted = &mut *noted;
+            counting_bits(
+                #[inline(always)]
+                move || {
+                    postings.for_each(
+                        within,
+                        #[inline(always)]
+                        move |id, index| noted[rank_of(id)] += frequency(id, index),
+                    );
+                },
+            );
         }
-        for (_, postings) in searched() {
+        for (postings, _) in searched() {
             // A later member finds a frequency of zero, which adds nothing.
-            dispatch!(self.level, _ => postings.for_each(within, #[inline(always)] |id, _| {
-                self.add_part(formula, id, std::mem::take(&mut frequencies[self.ranks.of(id)]), scores);
-            }));
+            let noted = &mut *noted;
+            let frequency = move |id, _| std::mem::take(&mut noted[rank_of(id)]);
+            self.add_postings(formula, (postings, frequency), within, scores, work)?;
         }
         self.frequencies = frequencies;
         Ok(())
     }
 
     fn add_tags(
-        &self,
+        &mut self,
         clause: usize,
         weight: f64,
         within: &BitSet,
@@ -330,10 +416,10 @@ impl<'a> Scoring<'a> {
             };
             let mut found = BitSet::default();
             terms.for_each_tag(clause, alternative, work, |postings, work| {
-                if pattern.is_literal() {
+                if pattern.is_literal() && self.explanation.is_none() {
                     return self.add_postings(
                         formula(),
-                        (&postings, |_| 1.0),
+                        (postings, |_, _| 1.0),
                         within,
                         scores,
                         work,
@@ -344,7 +430,9 @@ impl<'a> Scoring<'a> {
             if !found.is_empty() {
                 let formula = formula();
                 work.spend(found.cost_ns() + 5 * found.len())?;
-                found.iter().for_each(|id| self.add_part(formula, id, 1.0, scores));
+                let mut add = self.adder(formula, scores);
+                found.iter().for_each(move |id| add(id, 1.0));
+                self.explain(pattern.prefix(), formula, 1.0);
             }
         }
         Ok(())

@@ -56,6 +56,11 @@ impl Statistics {
         })
     }
 
+    /// Whether a document has any of the terms or tags.
+    pub(super) fn has_terms(&self) -> bool {
+        !self.frequencies.is_empty()
+    }
+
     pub(crate) fn memory_bytes(&self) -> usize {
         const ENTRY_BYTES: usize = 80;
         self.frequencies

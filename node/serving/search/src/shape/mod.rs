@@ -26,6 +26,9 @@ pub(crate) const VERTEX_BYTES: usize = 128;
 /// The time to parse a byte.
 pub(crate) const PARSE_NS: usize = 15;
 
+/// Ordinary polygons with the most vertices take a fifth of this.
+const VALIDATION_NS_MAX: usize = 250_000_000;
+
 /// Of an indexed shape to that of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relation {
@@ -83,7 +86,11 @@ impl Shape {
     pub fn validate(&self, work: &mut Work<'_>) -> Result {
         match self {
             Shape::Point(_) => Ok(()),
-            Shape::Polygon(polygon) => polygon.validate(work),
+            Shape::Polygon(polygon) => {
+                let too_complex =
+                    || invalid!("the polygon is too complex: too many of its edges are close");
+                work.limited(VALIDATION_NS_MAX, too_complex, |work| polygon.validate(work))
+            }
         }
     }
 

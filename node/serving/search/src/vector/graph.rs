@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
 
 use hashbrown::HashTable;
+use quoris_engine::types::prefetch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::pages::Pages;
@@ -251,12 +252,13 @@ impl Search<'_> {
         let (top_layer, entry) = self.graph.entry.filter(|(top_layer, _)| *top_layer >= layer)?;
         let mut start = self.table.candidate(self.code, entry);
         for upper_layer in (layer + 1..=top_layer).rev() {
-            while let Some(closer) = (self.graph.links(upper_layer, start.node).iter())
-                .map(|link| self.table.candidate(self.code, *link))
-                .min()
-                .filter(|closest| *closest < start)
-            {
-                start = closer;
+            loop {
+                let links = self.graph.links(upper_layer, start.node);
+                links.iter().for_each(|link| self.table.prefetch(*link));
+                match links.iter().map(|link| self.table.candidate(self.code, *link)).min() {
+                    Some(closest) if closest < start => start = closest,
+                    _ => break,
+                }
             }
         }
         Some(start)
@@ -282,6 +284,7 @@ impl Search<'_> {
         loop {
             for candidate in unvisited.drain(..).map(|node| table.candidate(code, node)) {
                 if is_near(&nearest, candidate) {
+                    prefetch(graph.rows.get(candidate.node).as_ptr().cast::<u8>());
                     frontier.push(Reverse(candidate));
                     nearest.extend(accepts(candidate.node).then_some(candidate));
                     if nearest.len() > ef {

@@ -1,28 +1,34 @@
 //! An array with a row of a fixed length for each vector. Clones share its pages.
 
 use std::io;
+use std::num::NonZero;
 use std::sync::Arc;
 
 use super::VectorId;
 use crate::cache::{CacheReader, CacheWriter};
 
 /// A change copies one page, and the list of its group.
-const PAGE_BYTES: usize = 16 << 10;
+/// With the counts of its `Arc`, a page fills a size class of the allocator.
+const PAGE_BYTES: usize = (16 << 10) - 2 * size_of::<usize>();
 const GROUP_PAGES: usize = 128;
 
 #[derive(Clone, Debug)]
 pub(super) struct Pages<T> {
     row_len: usize,
-    /// The base 2 logarithm of the rows in a page.
-    shift: u32,
+    page_rows: NonZero<u32>,
     len: usize,
     groups: Vec<Arc<[Arc<[T]>]>>,
 }
 
 impl<T: Copy + Default> Pages<T> {
     pub fn new(row_len: usize) -> Self {
-        let shift = (PAGE_BYTES / (row_len * size_of::<T>())).max(1).ilog2();
-        Pages { row_len, shift, len: 0, groups: Vec::new() }
+        let page_rows = NonZero::new((PAGE_BYTES / (row_len * size_of::<T>())) as u32);
+        Pages {
+            row_len,
+            page_rows: page_rows.unwrap_or(NonZero::<u32>::MIN),
+            len: 0,
+            groups: Vec::new(),
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -32,7 +38,7 @@ impl<T: Copy + Default> Pages<T> {
     /// Returns the page of a row, and its start there.
     #[inline]
     fn locate(&self, id: VectorId) -> (usize, usize) {
-        (id as usize >> self.shift, (id as usize & ((1 << self.shift) - 1)) * self.row_len)
+        ((id / self.page_rows) as usize, (id % self.page_rows) as usize * self.row_len)
     }
 
     #[inline]
@@ -46,11 +52,12 @@ impl<T: Copy + Default> Pages<T> {
         assert!(id as usize <= self.len, "rows are added in order");
         self.len = self.len.max(id as usize + 1);
         let (page, start) = self.locate(id);
-        let end = start + self.row_len;
+        let (end, rows) = (start + self.row_len, self.page_rows.get() as usize);
         self.groups.resize_with(self.groups.len().max(page / GROUP_PAGES + 1), Arc::default);
         let group = &mut self.groups[page / GROUP_PAGES];
         let page = &mut extended(group, page % GROUP_PAGES + 1, 1)[page % GROUP_PAGES];
-        &mut extended(page, end, start.max(self.row_len))[start..end]
+        let room = rows * self.row_len - start;
+        &mut extended(page, end, start.clamp(self.row_len, room))[start..end]
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -74,7 +81,8 @@ impl<T: Copy + Default> Pages<T> {
         input: &mut CacheReader<'_>,
     ) -> io::Result<()> {
         self.len = input.integer()?;
-        let pages = (0..self.len.div_ceil(1 << self.shift)).map(|_| input.array(decode));
+        let pages =
+            (0..self.len.div_ceil(self.page_rows.get() as usize)).map(|_| input.array(decode));
         let pages: Vec<Arc<[T]>> = pages.collect::<io::Result<_>>()?;
         self.groups = pages.chunks(GROUP_PAGES).map(Arc::from).collect();
         Ok(())

@@ -98,7 +98,7 @@ fn text_queries() {
         @none:x -> [0]
         ? (( -> error: Syntax error at offset 2…
         ? $x -> error: No such parameter `x`
-        pear EXPLAINSCORE -> error: EXPLAINSCORE is not supported
+        pear FORMAT EXPAND -> error: FORMAT is not supported
         "#,
     );
 }

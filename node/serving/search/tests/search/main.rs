@@ -7,6 +7,7 @@ mod hybrid;
 mod language;
 mod limits;
 mod random;
+mod scores;
 mod shapes;
 mod shards;
 mod store;

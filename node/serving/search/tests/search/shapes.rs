@@ -274,3 +274,15 @@ fn random_shapes_match_a_model_through_updates_merges_and_restarts() {
         }
     }
 }
+
+#[test]
+fn polygon_whose_edges_are_all_close_is_refused() {
+    let store = run("i SCHEMA s GEOSHAPE FLAT", "HSET a s 'POINT(1 -0.5)'");
+    let comb = |length: usize| {
+        let teeth = (0..4000).map(|x| format!("{x} 0,{} {length},", x + length));
+        format!("POLYGON(({}4000 0,4000 -1,0 -1))", teeth.collect::<String>())
+    };
+    assert_eq!(search(&store, "@s:[WITHIN $w]", &comb(1)), "[1 a]");
+    let error = search(&store, "absent @s:[WITHIN $w]", &comb(100_000));
+    assert!(error.contains("too complex"), "{error}");
+}

@@ -45,13 +45,17 @@ pub fn request(
 ) -> Result<Vec<u8>, Error> {
     let definition = shards[0].0.definition();
     let request = Request::parse(definition, kind, arguments)?;
-    let mut statistics = None;
-    for (index, slots) in shards.iter().filter(|_| shards.len() > 1 && request.needs_statistics()) {
-        let encoded = index.term_statistics(&request, slots, &mut |_| Ok(()))?.encode();
-        statistics.get_or_insert_with(Statistics::default).merge(Statistics::decode(&encoded)?);
+    let (mut statistics, mut needed) = (None, vec![true; shards.len()]);
+    if shards.len() > 1 && request.needs_statistics() {
+        for ((index, slots), is_needed) in shards.iter().zip(&mut needed) {
+            let encoded = index.term_statistics(&request, slots, &mut |_| Ok(()))?.encode();
+            let own = Statistics::decode(&encoded)?;
+            *is_needed = request.needs_part(&own);
+            statistics.get_or_insert_with(Statistics::default).merge(own);
+        }
     }
     let mut parts = Vec::new();
-    for (index, slots) in shards {
+    for ((index, slots), _) in shards.iter().zip(needed).filter(|(_, is_needed)| *is_needed) {
         let context = Context {
             slots,
             statistics: statistics.as_ref(),

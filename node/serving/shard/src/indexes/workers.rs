@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use quoris_env::{Entropy, Offload, SearchLimits};
+use quoris_env::{Entropy, LongTimeSlice, Offload, SearchLimits};
 use quoris_search::{Checkpoint, Interrupted};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -116,7 +116,9 @@ impl Turn<'_> {
         }
         let is_canceled = Arc::new(AtomicBool::new(false));
         let _guard = CancelOnDrop(Arc::clone(&is_canceled));
+        let has_thread = matches!(offload, Offload::Threads);
         let run = move || {
+            let _slice = has_thread.then(LongTimeSlice::begin);
             let (_permit, deadline) = (permit, timeout.map(|timeout| Instant::now() + timeout));
             job(&mut |_| {
                 let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
