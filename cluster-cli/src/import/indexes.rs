@@ -4,6 +4,7 @@
 use std::collections::btree_map::Entry;
 
 use quoris_types::ReplyCode;
+use tokio::task::JoinSet;
 
 use super::{
     layout::{LayoutWatcher, Server},
@@ -21,6 +22,8 @@ use crate::{
 pub struct IndexCopier {
     /// The source's definitions when they were last copied.
     copied: Indexes,
+    /// The clients of the source do not search the target, whose temporary indexes would delete their keys.
+    keepers: JoinSet<()>,
     /// What the last copy has left out.
     pub omissions: Omissions,
 }
@@ -37,16 +40,18 @@ impl IndexCopier {
             self.omissions = omissions;
             return Ok(());
         };
-        let mut refusals = Refusals::new();
+        let (mut refusals, mut keepers) = (Refusals::new(), JoinSet::new());
         for master in servers(target).filter(|_| !(wanted.is_empty() && self.copied.is_empty())) {
-            refusals.extend(connect(target, master).await?.apply(&wanted, &self.copied).await?);
+            let mut server = connect(target, master).await?;
+            refusals.extend(server.apply(&wanted, &self.copied).await?);
+            keepers.spawn_local(server.keep_alive(wanted.clone()));
         }
         for name in refusals.keys() {
             wanted.remove(name);
             wanted.extend(self.copied.remove_entry(name));
         }
         add_refusals(refusals, &mut omissions);
-        (self.copied, self.omissions) = (wanted, omissions);
+        (self.copied, self.keepers, self.omissions) = (wanted, keepers, omissions);
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use super::Arguments;
 use crate::connect::ReplyExt as _;
 
 /// The options that Redis's reply can lack although the index has them.
-pub const UNREPORTED: &str = "PHONETIC, TEMPORARY, SKIPINITIALSCAN, EF_RUNTIME and EPSILON";
+pub const UNREPORTED: &str = "PHONETIC, TEMPORARY, EF_RUNTIME and EPSILON";
 
 /// The options of a field that have no value in Redis.
 pub const FLAGS: [&str; 8] = [

@@ -79,6 +79,11 @@ pub struct Index {
 }
 
 impl Index {
+    fn idle_limit(&self) -> Option<Duration> {
+        let mut values = self.arguments.windows(2).filter(|pair| pair[0] == b"TEMPORARY");
+        values.find_map(|pair| str::from_utf8(&pair[1]).ok()?.parse().ok()).map(Duration::from_secs)
+    }
+
     /// The index that covers the same keys in the target of a copy. `None` if `--rename` moves only
     /// some keys out of a prefix.
     pub fn mapped(self, selection: &Selection) -> Option<Index> {
@@ -192,6 +197,21 @@ impl IndexServer {
             catalog.indexes.extend(self.list_dictionaries().await?);
         }
         Ok(Ok(catalog))
+    }
+
+    /// Searches the temporary ones among `indexes` so often that they do not expire. Ends only if there
+    /// are none.
+    pub async fn keep_alive(mut self, indexes: Indexes) {
+        let temporary =
+            indexes.iter().filter_map(|(name, index)| Some((name, index.idle_limit()?)));
+        let temporary: Vec<_> = temporary.collect();
+        let Some(limit) = temporary.iter().map(|(_, limit)| *limit).min() else { return };
+        loop {
+            for (IndexName { db, name, .. }, _) in &temporary {
+                _ = self.call(*db, &[b"FT.SEARCH", name, b"*", b"LIMIT", b"0", b"0"]).await;
+            }
+            tokio::time::sleep(limit / 4).await;
+        }
     }
 
     /// Asks a Quoris node. One that refuses is of a release without dictionaries.

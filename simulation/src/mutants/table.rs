@@ -922,7 +922,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         arguments: "--profile outages --workload search",
         file: "node/serving/shard/src/indexes/local.rs",
         original: "running.as_ref().filter(|_| !is_current(&self.contents))",
-        replacement: "ORIGINAL.filter(|_| !ENABLED)",
+        // A search would ask forever for an index without its expired documents.
+        replacement: "ORIGINAL.filter(|_| !ENABLED || index.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms))",
     },
     Mutant {
         description: "a search index keeps the documents of its cache that no longer exist",
@@ -965,5 +966,12 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         file: "node/serving/gateway/src/routing/mod.rs",
         original: "placement.colocation().moving().is_none()",
         replacement: "(ENABLED || ORIGINAL)",
+    },
+    Mutant {
+        description: "a search does not keep a temporary index alive",
+        arguments: "--profile outages --workload search",
+        file: "node/serving/commands/src/handlers/search/temporary.rs",
+        original: "self.changed_at.max(self.searched_at)",
+        replacement: "(if ENABLED { self.changed_at } else { ORIGINAL })",
     },
 ];

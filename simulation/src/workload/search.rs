@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quoris_resp::Reply;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::across_shards::UNRELATED_KEYS;
 use super::{Context, completion_of, parse_number};
@@ -62,7 +62,46 @@ pub async fn run(context: &mut Context) {
         }
     };
     let mut purger = context.fork(context.nodes.all().len() as u64 + 2);
-    tokio::join!(write(context), join_all(searchers), change, purge(&mut purger));
+    let mut idler = context.fork(context.nodes.all().len() as u64 + 3);
+    tokio::join!(write(context), join_all(searchers), change, purge(&mut purger), idle(&mut idler));
+}
+
+/// Uses a temporary index at intervals around its limit. It must last that long after each use.
+async fn idle(context: &mut Context) {
+    const LIMIT: Duration = Duration::from_secs(1);
+    let mut client = context.connect();
+    while !context.stop.get() && context.eviction != Eviction::AllKeys {
+        context.think().await;
+        let number = context.next_value();
+        let name = format!("temporary:{}:{number}", context.client);
+        let (key, mut used_at) = (format!("{name}:key"), None);
+        let create = format!(
+            "FT.CREATE {name} PREFIX 1 {name}: TEMPORARY 1 SCHEMA number NUMERIC tag TAG text TEXT"
+        );
+        client.switch_to_next_node();
+        if client.pipeline(&[words(&create)]).await.is_none_or(|it| it[0].as_error().is_some())
+            || !matches!(client.request(&["HSET", &key, "tag", "x"]).await, Outcome::Reply(_))
+        {
+            continue;
+        }
+        let pause_max_ms = *context.rng.choose(&[900, 4000]);
+        while !context.stop.get() {
+            let called_at = Instant::now();
+            let replies = client.pipeline(&[vec!["FT.SEARCH", &name, "*", "NOCONTENT"]]).await;
+            match replies.as_deref() {
+                Some([Reply::Array(items)]) if items.len() == 2 => used_at = Some(called_at),
+                Some([Reply::Error(text)]) if !text.starts_with("Index not found") => {}
+                Some([reply]) => {
+                    // The clocks of the nodes can run fast.
+                    let is_due = used_at.is_none_or(|at| at.elapsed() >= LIMIT.mul_f64(0.9));
+                    assert!(is_due, "a temporary index has expired early: {reply:?}");
+                    break;
+                }
+                _ => client.switch_to_next_node(),
+            }
+            sleep(context.rng.millis(0, pause_max_ms)).await;
+        }
+    }
 }
 
 /// Replaces a document with a string while `FT.DROPINDEX DD` deletes it. The string must remain.

@@ -32,23 +32,20 @@ EXCLUSIONS = {
         "cuckoo filters, count-min sketches, t-digests and top-k are not implemented":
             "bloom.py::test_cf_* bloom.py::test_cms* bloom.py::test_tdigest_* bloom.py::test_topk* "
             "bloom.py::test_create bloom.py::test_bf_reserve bloom.py::test_bf_false_flags_are_not_sent",
-        "shapes are not implemented": "test_geoshape*",
-        "suggestions and dictionaries are not implemented":
-            "test_auto_complete test_spell_check test_dict_operations test_parsed_commands_execute_in_pipeline",
-        "phonetic matching is not implemented": "test_phonetic_matcher",
         "it expects a Chinese word to be found only with LANGUAGE chinese": "test_search_chinese_tokenization",
         "it expects a summary of two words to lack the second": "test_summarize",
         "it expects SKIPINITIALSCAN to keep a synonym from older documents": "test_synupdate",
         "it expects a syntax error where the error names the wrong type of a field": "::test_dialect",
         "it expects a timeout to give a partial result": "test_hybrid_search_query_with_timeout",
         "FT.HYBRID has no cursors": "test_hybrid_search_query_with_cursor",
-        "the deprecated FT.CONFIG, FT.DEL and FT.MGET are not implemented": "test_dialect_config ::test_client ::test_get",
+        "the deprecated FT.DEL and FT.MGET are not implemented": "::test_client ::test_get",
         "they expect the client's default protocol, which this run overrides":
             "_resp3_bytes_keys test_profile_field_encodings",
         "it uses _FT.DEBUG": "test_search_query_with_timeout",
-        "every replica builds an index from all keys, so SKIPINITIALSCAN is refused": "test_skip_initial_scan",
+        "every replica builds an index from all keys, so SKIPINITIALSCAN has no effect": "test_skip_initial_scan",
         "they have searches and writes in one transaction":
-            "test_search_commands_in_pipeline test_hybrid_search_query_with_pipeline",
+            "test_search_commands_in_pipeline test_hybrid_search_query_with_pipeline "
+            "test_parsed_commands_execute_in_pipeline",
         "they expect the first document to be the oldest, not the one with the least key":
             "test_aggregations_groupby _query_with_vsim_knn _query_with_combine _query_with_load "
             "_query_with_load_and_apply",

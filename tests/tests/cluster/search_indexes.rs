@@ -236,6 +236,23 @@ fn import_copies_the_indexes_and_their_later_changes() {
 }
 
 #[test]
+fn import_keeps_searching_a_temporary_index_of_the_target() {
+    let (source, target) = (Node::start(&ARGUMENTS), Node::start(&ARGUMENTS));
+    let [from, to] = [&source, &target].map(|node| node.address().to_string());
+    run_all(&source, &["FT.CREATE brief TEMPORARY 1000 SCHEMA t TEXT", "HSET a t x"]);
+    let mut command = Command::new(binaries::cli());
+    command.args(["import", &from, &to]);
+    let mut import = Process::spawn(command, "");
+    wait::until("the index of the target has been searched", || {
+        let statistics = query_text(target.address(), "INFO commandstats");
+        statistics.contains("cmdstat_ft.search").then_some(())
+    });
+    import.signal("-INT");
+    import.finish().success();
+    assert_eq!(definitions(&target), definitions(&source));
+}
+
+#[test]
 fn indexes_follow_filtered_and_renamed_keys() {
     let (source, target) = (Node::start(&ARGUMENTS), Node::start(&ARGUMENTS));
     create_indexes(&source);

@@ -26,6 +26,7 @@ mod pipelines;
 mod pubsub;
 mod scope;
 mod search;
+mod search_options;
 mod search_upkeep;
 mod sentinel;
 mod settings;

@@ -69,7 +69,12 @@ fn endless_search_delays_no_other_command_and_ends_with_its_client() {
         });
         assert_eq!(client.call(&format!("HSET d:0 t round{round}; INCR n")), format!("0; {round}"));
         assert_eq!(count(client, &format!("round{round}|w1")), "[11040]");
-        assert_eq!(client.call(&format!("CLIENT KILL ID {id}")), "1");
+        if round % 2 == 0 {
+            assert_eq!(client.call(&format!("CLIENT KILL ID {id}")), "1");
+        } else {
+            drop(searcher);
+            client.wait_for(&format!("CLIENT LIST ID {id}"), "");
+        }
     }
 }
 

@@ -28,8 +28,9 @@ pub const SEARCH: u32 = SHARDING;
 /// escapes in JSON paths, and members that never serve alone.
 pub const SAFE_DEFAULTS: u32 = 4;
 
-/// `FT.HYBRID`, `FT.SPELLCHECK` and suggestion dictionaries. In the definition of a search index:
-/// synonyms, `IGNOREACCENTS`, `SVS-VAMANA`, and the languages without a stemmer of their own.
+/// `FT.HYBRID`, `FT.SPELLCHECK`, dictionaries, suggestions, and a stored topology that is followed by its
+/// changes. In the definition of a search index: synonyms, `TEMPORARY`, `GEOSHAPE`, `PHONETIC`,
+/// `IGNOREACCENTS`, `SVS-VAMANA`, and the languages without a stemmer of their own.
 pub const EXTENDED_SEARCH: u32 = SAFE_DEFAULTS;
 
 /// Shards answer an aggregation with partial groups instead of rows.

@@ -30,6 +30,7 @@ use crate::background::{
 use crate::cluster_settings;
 use crate::configured_settings::ConfiguredSettings;
 use crate::configured_users::ConfiguredUsers;
+use crate::handlers::search::temporary;
 use crate::peer_reports::PeerReports;
 use crate::saves::Saves;
 use crate::search_state::SearchState;
@@ -201,6 +202,7 @@ impl Server {
         tasks.spawn_boxed(large_entries::make_room(Rc::clone(self)));
         tasks.spawn_boxed(samples::run(Rc::clone(self)));
         tasks.spawn_boxed(saves::run(Rc::clone(self)));
+        tasks.spawn_boxed(temporary::run(Rc::clone(self)));
         tasks.spawn_boxed(archive::run(Rc::clone(self)));
         self.init_tracing();
     }

@@ -9,12 +9,15 @@ use quoris_topology::{ShardId, Topology};
 use quoris_types::SlotRange;
 use tokio::time::Instant;
 
+use crate::handlers::search::temporary::Uses;
+
 /// A node's state for the `FT.*` commands of its clients.
 pub(crate) struct SearchState {
     /// Held while a change of the definitions is committed.
     pub(crate) changes: tokio::sync::Mutex<()>,
     pub(crate) cursors: RefCell<Cursors>,
     created_at: Instant,
+    pub(crate) uses: Uses,
     /// The division of the slots in a topology.
     assignments: RefCell<(Weak<Topology>, Rc<[Assignment]>)>,
 }
@@ -34,6 +37,7 @@ impl SearchState {
             changes: tokio::sync::Mutex::default(),
             cursors: RefCell::new(Cursors::new(seed)),
             created_at: Instant::now(),
+            uses: Uses::default(),
             assignments: RefCell::new((Weak::new(), Rc::new([]))),
         }
     }

@@ -109,13 +109,13 @@ const DIRECTIVES: &[Directive] = &[
         3,
         "Minimum length of a word for phonetic matching.",
     )
-    .ignored("PHONETIC is not supported"),
+    .ignored("the minimum is fixed"),
     text("search-friso-ini", "", "Settings of the Chinese tokenizer.")
-        .ignored("LANGUAGE chinese is not supported"),
+        .ignored("Chinese needs no dictionary"),
     flag("search-enable-unstable-features", false, "Enable experimental syntax.")
         .ignored("such syntax is not supported"),
     flag("search-_print-profile-clock", true, "Report times in `FT.PROFILE`.")
-        .ignored("FT.PROFILE is not supported"),
+        .ignored("it always reports them"),
     // Search: threads and connections.
     integer("search-workers", I64, 0, "Number of threads for queries.").ignored(THREADS),
     integer("search-min-operation-workers", I64, 4, "Number of threads while data is loaded.")

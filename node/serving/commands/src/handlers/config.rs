@@ -185,7 +185,7 @@ fn store_users_in_config(server: &Server) {
     }
 }
 
-fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+pub(super) fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if cx.server.shard.try_group().is_none() {
         // The shard's replicated settings are not known yet.
         return Err(node_error::LOADING);

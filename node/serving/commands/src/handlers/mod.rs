@@ -70,6 +70,7 @@ pub static FAMILIES: &[&[NodeCommand]] = &[
     search::dictionaries::COMMANDS,
     search::queries::COMMANDS,
     search::profile::COMMANDS,
+    search::options::COMMANDS,
     search::parts::COMMANDS,
     server::COMMANDS,
     slowlog::COMMANDS,

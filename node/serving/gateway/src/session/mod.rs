@@ -192,6 +192,11 @@ impl Session {
         }
     }
 
+    /// Whether the client has closed its side of the connection. It may still read replies.
+    pub fn has_input_ended(&self) -> bool {
+        self.read_ahead.has_ended()
+    }
+
     pub fn is_sentinel(&self) -> bool {
         matches!(self.origin, Origin::Sentinel(_))
     }

@@ -23,6 +23,7 @@ use super::parts::{HeldRequest, RETRY_CODE, Step, Task, UNAVAILABLE};
 use super::{Call, Identity, catch_up, failure};
 use crate::declare::NodeCx;
 use crate::search_state::Assignment;
+use crate::server::Server;
 
 /// The longest pause between two attempts, and the interval at which a pending call checks whether
 /// its node still leads.
@@ -48,19 +49,32 @@ pub(super) struct Collected {
 pub(super) async fn delete_documents(cx: &NodeCx<'_>, call: &Call) -> Result<u64> {
     catch_up(cx).await?;
     let (id, definition) = call.resolve(cx, call.args().get(1), KeyAccess::REMOVE).await?;
-    let batch = async || {
-        // Neither an alias that moves nor a new index of the same name may redirect the deletion.
-        let name = [definition.name()];
-        let parse =
-            |current: &Definition| Request::parse(current, Kind::Keys, &name).map_err(failure);
-        let index = call.resolve_with(cx, name[0], KeyAccess::REMOVE, parse).await?;
-        if index.0.id != id {
-            return Err(REPLACED);
-        }
-        attempt(cx, call.db, index, Kind::Keys, &name).await
-    };
-    while with_retries(cx, batch).await?.outputs.iter().any(|output| !output.is_empty()) {}
-    Ok(id)
+    delete_all(cx.server, (call.db, definition.name(), id), Step::Delete).await.map(|()| id)
+}
+
+/// Repeats a step that deletes documents until it finds no more.
+pub(super) async fn delete_all(server: &Server, index: (u16, &[u8], u64), step: Step) -> Result {
+    let has_more = |batch: Collected| batch.outputs.iter().any(|output| !output.is_empty());
+    while has_more(run_step(server, index, step).await?) {}
+    Ok(())
+}
+
+/// Runs a step that has no query on all shards. Neither an alias that moves nor a new index of the
+/// same name may redirect it, so it also takes the ID of the index.
+pub(super) async fn run_step(
+    server: &Server,
+    (db, name, id): (u16, &[u8], u64),
+    step: Step,
+) -> Result<Collected> {
+    with_retries(server, async || {
+        let topology = server.gateway.cluster.view.topology();
+        let record = topology.indexes().find(db, name).filter(|it| it.id == id).ok_or(REPLACED)?;
+        let definition = server.shard.index_definition(record).map_err(failure)?;
+        let request = Request::parse(&definition, Kind::Keys, &[name]).map_err(failure)?;
+        let index = (Identity::of(record), definition, request);
+        attempt(server, db, index, (step, Kind::Keys), &[name]).await
+    })
+    .await
 }
 
 /// Adds `DIALECT` to the arguments of a query. The client's own follows, and replaces it.
@@ -89,26 +103,29 @@ pub(super) async fn collect(
     }
     let dialect = cx.gateway.config.borrow().search_default_dialect().to_string();
     let arguments = with_default_dialect(kind, arguments, &dialect);
-    with_retries(cx, async || {
+    with_retries(cx.server, async || {
         let parse =
             |definition: &Definition| Request::parse(definition, kind, &arguments).map_err(failure);
         let index = call.resolve_with(cx, arguments[0], KeyAccess::READ, parse).await?;
-        attempt(cx, call.db, index, kind, &arguments).await
+        let may_group = kind == Kind::Aggregate
+            && cx.gateway.cluster.view.topology().cluster_version() >= PARTIAL_GROUPS;
+        let step = if may_group { Step::Group } else { Step::Execute };
+        attempt(cx.server, call.db, index, (step, kind), &arguments).await
     })
     .await
 }
 
 async fn with_retries(
-    cx: &NodeCx<'_>,
+    server: &Server,
     attempt: impl AsyncFn() -> Result<Collected>,
 ) -> Result<Collected> {
-    let deadline = Instant::now() + cx.gateway.config.borrow().standalone_timeout();
+    let deadline = Instant::now() + server.gateway.config.borrow().standalone_timeout();
     let mut backoff = None;
     loop {
         match attempt().await {
             Err(error) if error.code() == RETRY_CODE && Instant::now() < deadline => {
                 let backoff =
-                    backoff.get_or_insert_with(|| cx.gateway.cluster.peers.retry_backoff());
+                    backoff.get_or_insert_with(|| server.gateway.cluster.peers.retry_backoff());
                 sleep(backoff.next_delay().min(RETRY_DELAY_MAX)).await;
             }
             result => return result,
@@ -116,16 +133,15 @@ async fn with_retries(
     }
 }
 
-/// A request for [keys](Kind::Keys) deletes them.
 async fn attempt(
-    cx: &NodeCx<'_>,
+    server: &Server,
     db: u16,
     (index, definition, request): (Identity, Arc<Definition>, Request),
-    kind: Kind,
+    (step, kind): (Step, Kind),
     arguments: &[&[u8]],
 ) -> Result<Collected> {
-    let topology = cx.gateway.cluster.view.topology();
-    let assignments = cx.server.search.assignments(&topology);
+    let topology = server.gateway.cluster.view.topology();
+    let assignments = server.search.assignments(&topology);
     // A rule for a prefix of the index, or for its database, puts all those keys into one slot.
     let slots =
         definition.prefixes().iter().map(|prefix| topology.colocation().colocated_slot(db, prefix));
@@ -135,44 +151,49 @@ async fn attempt(
     };
     let shards: Vec<_> = assignments.iter().filter(may_have_documents).collect();
     let mut task = Task {
-        step: match kind {
-            Kind::Keys => Step::Delete,
-            Kind::Aggregate if topology.cluster_version() >= PARTIAL_GROUPS => Step::Group,
-            _ => Step::Execute,
-        },
+        step,
         kind,
         db,
         index,
         colocation: topology.colocation().version,
-        timeout: timeout_of(cx, &request, kind),
-        result_bytes_max: cx.server.shard.output_bytes_max() / RESULT_COPIES / shards.len().max(1),
+        timeout: timeout_of(server, &request, kind),
+        result_bytes_max: server.shard.output_bytes_max() / RESULT_COPIES / shards.len().max(1),
         statistics: None,
-        request: HeldRequest::new(cx.server, request)?,
+        request: HeldRequest::new(server, request)?,
     };
     let times = vec![Cell::new(Duration::ZERO); shards.len()];
-    let ask_all = async |task: &Task| {
+    let mut needed: Vec<_> = shards.iter().zip(&times).collect();
+    let ask_all = async |task: &Task, shards: &[(&&Assignment, &Cell<Duration>)]| {
         let started_at = Instant::now();
-        let answers = shards.iter().zip(&times).map(|(shard, time)| {
-            ask(cx, task, shard, arguments)
+        let answers = shards.iter().map(|(shard, time)| {
+            ask(server, task, shard, arguments)
                 .inspect(move |_| time.update(|it| it + started_at.elapsed()))
         });
         try_join_all(answers).await
     };
     if shards.len() > 1 && task.request.parsed.needs_statistics() {
         let mut statistics = Statistics::default();
-        for output in ask_all(&Task { step: Step::Statistics, ..task.clone() }).await? {
-            statistics.merge(Statistics::decode(&output).map_err(failure)?);
+        let outputs = ask_all(&Task { step: Step::Statistics, ..task.clone() }, &needed).await?;
+        for (output, shard) in outputs.iter().zip(std::mem::take(&mut needed)) {
+            // Statistics pass the checks of a read, so they can show that a shard has no match. Those of
+            // an older release lack the tags.
+            let own = Statistics::decode(output).map_err(failure)?;
+            if topology.cluster_version() < EXTENDED_SEARCH || task.request.parsed.needs_part(&own)
+            {
+                needed.push(shard);
+            }
+            statistics.merge(own);
         }
         task.statistics = Some(Arc::new(statistics));
     }
-    let outputs = ask_all(&task).await?;
-    let times = shards.iter().zip(times).map(|(it, time)| (it.shard, time.get())).collect();
+    let outputs = ask_all(&task, &needed).await?;
+    let times = shards.iter().zip(&times).map(|(it, time)| (it.shard, time.get())).collect();
     Ok(Collected { task, definition, outputs, times })
 }
 
 /// A shard has few workers, so a search gets no more time than a script.
-fn timeout_of(cx: &NodeCx<'_>, request: &Request, kind: Kind) -> Duration {
-    let config = cx.gateway.config.borrow();
+fn timeout_of(server: &Server, request: &Request, kind: Kind) -> Duration {
+    let config = server.gateway.config.borrow();
     let is_query = !matches!(kind, Kind::TagValues | Kind::Info | Kind::Keys);
     let default = is_query.then(|| config.search_timeout());
     let limits = request.timeout_ms().map(Duration::from_millis).or(default).into_iter();
@@ -182,18 +203,18 @@ fn timeout_of(cx: &NodeCx<'_>, request: &Request, kind: Kind) -> Duration {
 
 /// Runs a task on the leader of one shard.
 async fn ask(
-    cx: &NodeCx<'_>,
+    server: &Server,
     task: &Task,
     Assignment { shard, slots, text }: &Assignment,
     arguments: &[&[u8]],
 ) -> Result<Vec<u8>> {
-    let cluster = &cx.gateway.cluster;
+    let cluster = &server.gateway.cluster;
     let leader = cluster.leaders.leader_of(*shard).ok_or(UNAVAILABLE)?;
     let run = async {
         if leader == cluster.view.local_id() {
-            return task.clone().run(cx.server, slots.clone()).await;
+            return task.clone().run(server, slots.clone()).await;
         }
-        match task.to_command(cx.server, text, arguments).run(cluster, leader).await {
+        match task.to_command(server, text, arguments).run(cluster, leader).await {
             Ok(Reply::Bulk(output)) => Ok(output),
             Ok(Reply::Error(text)) => Err(CommandError::text(text)),
             _ => Err(UNAVAILABLE),

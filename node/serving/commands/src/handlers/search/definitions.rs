@@ -65,12 +65,13 @@ const CREATE: NodeCommand = NodeCommand::new(
     create,
 );
 
-/// `FT.ALTER index SCHEMA ADD field [field …]`
+/// `FT.ALTER index [SKIPINITIALSCAN] SCHEMA ADD field [field …]`
 const ALTER: NodeCommand = NodeCommand::new(
     Scope::ClusterSetting,
     spec("ft.alter", "Adds fields to a search index.")
         .args(&[
             string("index"),
+            token("skip-initial-scan", "SKIPINITIALSCAN").optional(),
             token("schema", "SCHEMA"),
             string("field").after("ADD").multiple(),
         ])
@@ -187,6 +188,13 @@ fn create(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
     edit(cx, args, |cx, call, indexes| {
         let definition = Definition::parse(&call.arguments()).map_err(failure)?;
         call.check_access(cx, &definition, KeyAccess::READ)?;
+        // A temporary index deletes its documents.
+        if definition.idle_limit().is_some() {
+            call.check_access(cx, &definition, KeyAccess::REMOVE)?;
+            let deletion =
+                Call::new(call.db, [&b"ft.dropindex"[..], definition.name(), b"dd"].into_iter());
+            cx.gateway.acl.check_again(cx.session, &deletion.bytes)?;
+        }
         definition.check_cost().map_err(failure)?;
         if indexes.find(call.db, definition.name()).is_some() {
             return Err(failure(Error::IndexExists));

@@ -10,11 +10,13 @@
 mod coordinator;
 pub(crate) mod definitions;
 pub(super) mod dictionaries;
+pub(super) mod options;
 pub(super) mod parts;
 pub(super) mod profile;
 pub(super) mod queries;
 pub(super) mod spelling;
 pub(super) mod synonyms;
+pub(crate) mod temporary;
 
 use std::rc::Rc;
 use std::sync::Arc;

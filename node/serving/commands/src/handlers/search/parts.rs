@@ -35,7 +35,8 @@ const DOCUMENTS_UNKNOWN: CommandError = CommandError::fixed(
 );
 
 /// The steps and kinds of requests, at the positions by which they are sent.
-const STEPS: [Step; 4] = [Step::Statistics, Step::Execute, Step::Delete, Step::Group];
+const STEPS: [Step; 6] =
+    [Step::Statistics, Step::Execute, Step::Delete, Step::Group, Step::IdleTime, Step::Expire];
 const KINDS: [Kind; 7] = [
     Kind::Search,
     Kind::Aggregate,
@@ -77,6 +78,10 @@ pub(super) enum Step {
     Delete,
     /// Like `Execute`, but the part of an aggregation may have groups instead of rows.
     Group,
+    /// Returns the milliseconds for which a temporary index has not been used, as a big-endian `u64`.
+    IdleTime,
+    /// Like `Delete`, but ends as soon as anything else has changed the documents of a temporary index.
+    Expire,
 }
 
 /// What a coordinator asks of all shards.
@@ -188,13 +193,29 @@ impl Task {
             accepts_incomplete: self.kind == Kind::Info,
         };
         let run = async {
-            let view = match server.service.read_index(&read).await {
+            let (view, uses) = (server.service.read_index(&read).await, &server.search.uses);
+            if let Err(IndexError::Incomplete(_)) = view {
+                // Its changes are not counted meanwhile.
+                uses.forget(read.id);
+            }
+            let view = match view {
                 Err(IndexError::Incomplete(IndexState::OutOfMemory)) if step == Step::Delete => {
                     Err(DOCUMENTS_UNKNOWN)
                 }
                 view => view.map_err(index_failure),
             }?;
             let definition = Arc::clone(view.index.definition());
+            if let Some(limit) = definition.idle_limit().filter(|_| self.kind != Kind::Info) {
+                let last = uses.observe(read.id, server.shard.group().term(), view.index.changes());
+                match step {
+                    Step::IdleTime => {
+                        return Ok((last.idle_time().as_millis() as u64).to_be_bytes().into());
+                    }
+                    Step::Expire if last.changed_at.elapsed() < limit => return Ok(Vec::new()),
+                    Step::Expire => {}
+                    _ => uses.note_search(read.id),
+                }
+            }
             let job = Job {
                 view,
                 step,
@@ -205,7 +226,7 @@ impl Task {
             let output =
                 server.shard.search_workers().search(start_by, self.timeout, move |it| job.run(it));
             let output = output.await.ok_or(OVERLOADED)?.map_err(failure)?;
-            if step != Step::Delete {
+            if !matches!(step, Step::Delete | Step::Expire) {
                 return Ok(output);
             }
             let listed = Part::decode(&output)
@@ -216,13 +237,12 @@ impl Task {
                 Followers::Awaited => return Err(UNAVAILABLE),
                 Followers::TooFew => return Err(NO_REPLICAS),
             }
-            let is_last = keys.len() < Kind::KEYS_PER_PART;
-            if !keys.is_empty()
-                && !server.service.unlink_indexed_keys(&read, definition, keys).await
-            {
+            let count = keys.len();
+            if count > 0 && !server.service.unlink_indexed_keys(&read, definition, keys).await {
                 return Err(UNAVAILABLE);
             }
-            Ok(if is_last { Vec::new() } else { vec![1] })
+            uses.ignore_changes(read.id, count as u64);
+            Ok(if count < Kind::KEYS_PER_PART { Vec::new() } else { vec![1] })
         };
         timeout_at(deadline, run).await.unwrap_or(Err(UNAVAILABLE))
     }

@@ -10,7 +10,7 @@ use quoris_search::{Definition, Kind, Request};
 use tokio::time::Instant;
 
 use super::coordinator::{Collected, collect, with_default_dialect};
-use super::queries::{read_spec, write_result};
+use super::queries::{read_spec, unless_abandoned, write_result};
 use super::{Call, catch_up, defer, failure, spec};
 use crate::declare::{NodeCommand, NodeCx, Scope};
 
@@ -68,7 +68,7 @@ const PROFILE: NodeCommand = NodeCommand::new(
             "The profile has the parsed query and the milliseconds that each shard and the merge \
              took, including their waits. It has no iterators.",
         ),
-    |cx, args, _| defer(cx, args, async |cx, call| profile(cx, &call).await),
+    |cx, args, _| defer(cx, args, async |cx, call| unless_abandoned(cx, profile(cx, &call)).await),
 );
 
 fn explain(cx: &NodeCx<'_>, args: Args<'_>, write: fn(&str, &mut Writer<'_>)) -> Result<Outcome> {

@@ -1,6 +1,7 @@
 //! The commands that read an index.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quoris_engine::spec::{Categories, Flags, Group, KeyAccess, Spec, Traits, integer, string};
 use quoris_engine::{Args, CommandError, Result};
@@ -9,7 +10,7 @@ use quoris_gateway::registry::Required;
 use quoris_resp::{Protocol, Reply, Writer};
 use quoris_search::{Checkpoint, CursorAccess, Error, Kind, Part, merge, merge_aggregation};
 use quoris_types::version::EXTENDED_SEARCH;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::coordinator::{Collected, collect};
 use super::parts::{OVERLOADED, Task};
@@ -24,6 +25,10 @@ pub(crate) const COMMANDS: &[NodeCommand] =
 
 const COMPLETE_OR_FAILS: &str = "The result has every acknowledged write, or the command fails. A \
      timeout is an error, never a partial result. Ties are ordered by key.";
+
+const ABANDONED: CommandError = CommandError::fixed(
+    "ERR The search was canceled, because its client has closed the connection",
+);
 
 pub(super) const fn read_spec(name: &'static str, summary: &'static str) -> Spec {
     spec(name, summary).categories(Categories::READ)
@@ -134,11 +139,34 @@ const CURSOR_OF_PEER: NodeCommand = NodeCommand::new(
 
 fn query(cx: &NodeCx<'_>, args: Args<'_>, kind: Kind) -> Result<Outcome> {
     defer(cx, args, async move |cx, call| {
-        let started_at = Instant::now();
-        let mut collected = collect(cx, &call, kind, call.arguments()).await?;
-        let output = write_result(cx, &mut collected, started_at).await?;
+        let run = async {
+            let started_at = Instant::now();
+            let mut collected = collect(cx, &call, kind, call.arguments()).await?;
+            write_result(cx, &mut collected, started_at).await
+        };
+        let output = unless_abandoned(cx, run).await?;
         cx.reply(|reply| reply.raw(&output))
     })
+}
+
+/// Cancels a search whose client has closed the connection. That looks the same as the end of a file
+/// that is piped in, whose replies are awaited, so a search of ordinary length still completes.
+pub(super) async fn unless_abandoned<T>(
+    cx: &NodeCx<'_>,
+    search: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    const INTERVAL: Duration = Duration::from_secs(1);
+    let is_abandoned = async {
+        sleep(INTERVAL).await;
+        while !cx.session.has_input_ended() {
+            sleep(INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        result = search => result,
+        () = is_abandoned => Err(ABANDONED),
+    }
 }
 
 /// Takes the outputs of the shards, and returns the reply.

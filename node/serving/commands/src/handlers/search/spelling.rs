@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::coordinator::collect;
 use super::parts::{OVERLOADED, Task};
-use super::queries::{read_spec, write_result};
+use super::queries::{read_spec, unless_abandoned, write_result};
 use super::{catch_up, defer, failure};
 use crate::declare::{NodeCommand, NodeCx, Scope};
 
@@ -33,10 +33,13 @@ const SPELLCHECK: NodeCommand = NodeCommand::new(
 
 fn spellcheck(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     defer(cx, args, async |cx, call| {
-        let started_at = Instant::now();
-        let mut collected = collect(cx, &call, Kind::Spellcheck, call.arguments()).await?;
-        consult_dictionaries(cx, &collected.task).await?;
-        let output = write_result(cx, &mut collected, started_at).await?;
+        let run = async {
+            let started_at = Instant::now();
+            let mut collected = collect(cx, &call, Kind::Spellcheck, call.arguments()).await?;
+            consult_dictionaries(cx, &collected.task).await?;
+            write_result(cx, &mut collected, started_at).await
+        };
+        let output = unless_abandoned(cx, run).await?;
         cx.reply(|reply| reply.raw(&output))
     })
 }

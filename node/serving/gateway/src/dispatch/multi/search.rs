@@ -17,7 +17,7 @@ use crate::registry::CommandEntry;
 use crate::session::{ConnectionState, ReplyMode, Session};
 
 const NOT_ALONE: CommandError = CommandError::fixed(
-    "ERR FT.* commands cannot be combined with other commands or WATCH in a transaction; use a \
+    "ERR FT.* commands on indexes cannot be combined with other commands or WATCH in a transaction; use a \
      pipeline without MULTI",
 );
 
