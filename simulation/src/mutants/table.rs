@@ -971,7 +971,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         description: "a search does not keep a temporary index alive",
         arguments: "--profile outages --workload search",
         file: "node/serving/commands/src/handlers/search/temporary.rs",
-        original: "self.changed_at.max(self.searched_at)",
-        replacement: "(if ENABLED { self.changed_at } else { ORIGINAL })",
+        original: "last.written_at.max(last.searched_at)",
+        replacement: "(if ENABLED { last.written_at } else { ORIGINAL })",
     },
 ];

@@ -66,7 +66,8 @@ pub async fn run(context: &mut Context) {
     tokio::join!(write(context), join_all(searchers), change, purge(&mut purger), idle(&mut idler));
 }
 
-/// Uses a temporary index at intervals around its limit. It must last that long after each use.
+/// Uses a temporary index at intervals around its limit. It must last that long after each use,
+/// and so must a document that is written at any moment.
 async fn idle(context: &mut Context) {
     const LIMIT: Duration = Duration::from_secs(1);
     let mut client = context.connect();
@@ -86,6 +87,18 @@ async fn idle(context: &mut Context) {
         }
         let pause_max_ms = *context.rng.choose(&[900, 4000]);
         while !context.stop.get() {
+            let called_at = Instant::now();
+            if context.rng.percent(30)
+                && matches!(client.request(&["HSET", &key, "tag", "y"]).await, Outcome::Reply(_))
+            {
+                sleep(context.rng.millis(0, 300)).await;
+                let is_lost =
+                    client.request(&["EXISTS", &key]).await == Outcome::Reply(Reply::Integer(0));
+                assert!(
+                    !is_lost || called_at.elapsed() >= LIMIT.mul_f64(0.9),
+                    "an expiry has deleted a new write"
+                );
+            }
             let called_at = Instant::now();
             let replies = client.pipeline(&[vec!["FT.SEARCH", &name, "*", "NOCONTENT"]]).await;
             match replies.as_deref() {

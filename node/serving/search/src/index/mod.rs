@@ -42,7 +42,7 @@ pub struct Index {
     /// The documents that have been added, removed or given a place in a graph, since the index was
     /// created or read from the cache.
     progress: u64,
-    changes: u64,
+    writes: u64,
 }
 
 /// A key that an [`Index`] has a record of.
@@ -70,7 +70,7 @@ impl Index {
             failures_seen: 0,
             has_unconfirmed: false,
             progress: 0,
-            changes: 0,
+            writes: 0,
         }
     }
 
@@ -128,9 +128,17 @@ impl Index {
         self.segments.iter().map(|segment| segment.live_count()).sum()
     }
 
-    /// The number of changed keys that its updates have had, even if no indexed field has changed.
-    pub fn changes(&self) -> u64 {
-        self.changes
+    /// For a temporary index, a number that grows with each write to a document, even if no indexed field
+    /// changes. Removals do not count.
+    pub fn writes(&self) -> u64 {
+        self.writes
+    }
+
+    /// Returns the index without its documents. Any of them may be written before it is built again.
+    #[must_use]
+    pub fn emptied(&self) -> Index {
+        let empty = Index::new(Arc::clone(&self.definition), self.hasher.clone());
+        Index { writes: self.writes + 1, ..empty }
     }
 
     pub(crate) fn segments(&self) -> &[Arc<Segment>] {

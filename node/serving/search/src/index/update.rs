@@ -101,7 +101,6 @@ impl Index {
         let work = &mut Work::new(checkpoint, usize::MAX);
         work.expect(2000 * changes.len())?;
         let mut index = Index { now_ms: *now_ms, ..self.clone() };
-        index.changes += changes.len() as u64;
         outcomes.iter().try_for_each(|outcome| index.install(outcome, work))?;
         let mut updater = Updater {
             base: self,
@@ -115,6 +114,11 @@ impl Index {
             updater.apply(key, *slot, document.as_deref(), work)?;
         }
         updater.flush(work)?;
+        if self.definition.idle_limit().is_some() {
+            let written = changes.iter().filter(|(_, change)| change.document.is_some());
+            let count = written.filter(|(key, _)| updater.index.find(key).is_some()).count();
+            updater.index.writes += count as u64;
+        }
         // The keys of each segment ascend, so each needs a new segment of its own.
         for segment in updater.index.segments.clone() {
             segment.records().try_for_each(

@@ -37,7 +37,6 @@ pub(super) struct LocalIndex {
     pub oversized_key: Option<Box<[u8]>>,
     /// Each search that waits for an update has a clone.
     searches: Rc<()>,
-    hasher: KeyHasher,
     contents: Contents,
 }
 
@@ -191,7 +190,6 @@ impl LocalIndex {
             has_fit,
             oversized_key: None,
             searches: Rc::default(),
-            hasher: hasher.clone(),
             contents: Contents::new(Index::new(definition, hasher.clone())),
         };
         if resources.crashes.contains(id) {
@@ -256,7 +254,7 @@ impl LocalIndex {
 
     /// Discards everything.
     pub fn clear(&mut self, phase: Phase, resources: &Resources) {
-        let empty = Index::new(Arc::clone(self.index().definition()), self.hasher.clone());
+        let empty = self.index().emptied();
         let Contents { index, backlog, .. } =
             std::mem::replace(&mut self.contents, Contents::new(empty));
         resources.lazy_free.release((index, backlog, resources.caches.retain(|id| id != self.id)));
@@ -318,6 +316,12 @@ impl LocalIndex {
     pub fn has_finished_scan(&self) -> bool {
         self.phase == Phase::Finishing
             && !self.contents.backlogs().any(|it| it.update.completes_scan)
+    }
+
+    /// Whether a change of the key is in the backlog, or any has been indexed after so many `writes`.
+    pub fn may_have_written(&self, key: &[u8], writes: u64) -> bool {
+        self.index().writes() != writes
+            || self.contents.backlogs().any(|backlog| backlog.update.changes.contains_key(key))
     }
 
     /// Whether `test` holds for a key that has expired at `now_ms`, or has a field that has.

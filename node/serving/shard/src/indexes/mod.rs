@@ -429,6 +429,20 @@ impl SearchIndexes {
         });
     }
 
+    /// Whether a key may have been written since a temporary index had so many [writes](Index::writes).
+    pub(crate) fn may_have_written(
+        &self,
+        engine: &Engine,
+        (db, id): (u16, u64),
+        key: &[u8],
+        writes: u64,
+    ) -> bool {
+        let databases = self.databases.borrow();
+        let local = databases.get(&db).and_then(|it| it.get(id));
+        engine.keyspace().database(db).has_changed(key)
+            || local.is_none_or(|it| it.may_have_written(key, writes))
+    }
+
     /// Whether `test` holds for a key of an index that has expired at `now_ms`, or has a field that has.
     pub(crate) fn any_expired(
         &self,

@@ -193,12 +193,14 @@ impl<F: Frontend> Service<F> {
     }
 
     /// Unlinks keys that a read of an index has just returned, unless the writes in flight take
-    /// them out of that index. Returns false if some may remain in it.
+    /// them out of that index. With the [writes](Index::writes) of that read, it also keeps the keys
+    /// that have been written since. Returns false if it has failed for some.
     pub async fn unlink_indexed_keys(
         &self,
         read: &IndexRead,
         definition: Arc<Definition>,
         keys: Vec<Vec<u8>>,
+        writes: Option<u64>,
     ) -> bool {
         if !(self.shard.writes.are_allowed() && (read.has_all_keys)(&read.slots)) {
             return false;
@@ -207,8 +209,12 @@ impl<F: Frontend> Service<F> {
         let count = keys.len();
         self.retain_unlocked(&mut keys);
         let unlocked_count = keys.len();
+        let (indexes, id) = (Rc::clone(&self.shard.indexes), read.id);
         let payload = move |engine: &Engine| {
             keys.retain(|(db, key)| {
+                if writes.is_some_and(|it| indexes.may_have_written(engine, (*db, id), key, it)) {
+                    return false;
+                }
                 let document = engine.document(*db, key);
                 let document = document.as_ref().and_then(|it| it.at(engine.last_stamp().now_ms));
                 document.is_some_and(|it| definition.accepts(key, it) != Ok(false))

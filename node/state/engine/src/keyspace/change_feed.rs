@@ -109,6 +109,10 @@ impl Database {
         self.feed.0.borrow().as_ref().map_or((0, 0), |feed| (feed.keys.len(), feed.key_bytes))
     }
 
+    pub fn has_changed(&self, key: &[u8]) -> bool {
+        self.feed.0.borrow().as_ref().is_some_and(|feed| feed.keys.contains(key))
+    }
+
     /// Removes a recorded key from the feed.
     pub fn pop_changed_key(&self) -> Option<Box<[u8]>> {
         let mut feed = self.feed.0.borrow_mut();

@@ -78,9 +78,9 @@ pub(super) enum Step {
     Delete,
     /// Like `Execute`, but the part of an aggregation may have groups instead of rows.
     Group,
-    /// Returns the milliseconds for which a temporary index has not been used, as a big-endian `u64`.
+    /// Returns the [idle time](super::temporary::Uses::report) of a temporary index.
     IdleTime,
-    /// Like `Delete`, but ends as soon as anything else has changed the documents of a temporary index.
+    /// Like `Delete`, but only for a temporary index that has not been used since it was found idle.
     Expire,
 }
 
@@ -193,27 +193,22 @@ impl Task {
             accepts_incomplete: self.kind == Kind::Info,
         };
         let run = async {
-            let (view, uses) = (server.service.read_index(&read).await, &server.search.uses);
-            if let Err(IndexError::Incomplete(_)) = view {
-                // Its changes are not counted meanwhile.
-                uses.forget(read.id);
-            }
-            let view = match view {
+            let view = match server.service.read_index(&read).await {
                 Err(IndexError::Incomplete(IndexState::OutOfMemory)) if step == Step::Delete => {
                     Err(DOCUMENTS_UNKNOWN)
                 }
                 view => view.map_err(index_failure),
             }?;
-            let definition = Arc::clone(view.index.definition());
+            let (definition, writes) = (Arc::clone(view.index.definition()), view.index.writes());
+            let uses = &server.search.uses;
             if let Some(limit) = definition.idle_limit().filter(|_| self.kind != Kind::Info) {
-                let last = uses.observe(read.id, server.shard.group().term(), view.index.changes());
+                uses.observe(read.id, server.shard.group().term(), writes);
                 match step {
-                    Step::IdleTime => {
-                        return Ok((last.idle_time().as_millis() as u64).to_be_bytes().into());
-                    }
-                    Step::Expire if last.changed_at.elapsed() < limit => return Ok(Vec::new()),
-                    Step::Expire => {}
-                    _ => uses.note_search(read.id),
+                    Step::IdleTime => return Ok(uses.report(read.id, limit).to_be_bytes().into()),
+                    Step::Expire if !uses.end_if_due(read.id) => return Ok(Vec::new()),
+                    Step::Expire | Step::Delete => {}
+                    _ if uses.admit_search(read.id) => {}
+                    _ => return Err(failure(Error::no_such_index(definition.name()))),
                 }
             }
             let job = Job {
@@ -237,11 +232,12 @@ impl Task {
                 Followers::Awaited => return Err(UNAVAILABLE),
                 Followers::TooFew => return Err(NO_REPLICAS),
             }
-            let count = keys.len();
-            if count > 0 && !server.service.unlink_indexed_keys(&read, definition, keys).await {
+            let (count, writes) = (keys.len(), (step == Step::Expire).then_some(writes));
+            if count > 0
+                && !server.service.unlink_indexed_keys(&read, definition, keys, writes).await
+            {
                 return Err(UNAVAILABLE);
             }
-            uses.ignore_changes(read.id, count as u64);
             Ok(if count < Kind::KEYS_PER_PART { Vec::new() } else { vec![1] })
         };
         timeout_at(deadline, run).await.unwrap_or(Err(UNAVAILABLE))

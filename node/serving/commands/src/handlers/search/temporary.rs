@@ -1,11 +1,11 @@
 //! Drops `TEMPORARY` indexes and their documents once they have been idle for their limit.
 //!
-//! Each shard's leader knows when it has last searched an index, and notices changes of its documents
+//! Each shard's leader knows when it has last searched an index, and notices writes to its documents
 //! when it is asked. The leader of the first shard asks all of them, so an index can outlive its limit
 //! but never ends sooner. Neither searches nor writes cost a change of the topology.
 //!
-//! A shard stops deleting if a client writes to the index meanwhile. The index is dropped all the same,
-//! because it has lost documents.
+//! An index has *ended* once any shard has begun to delete its documents. That shard refuses searches,
+//! which would be incomplete. No shard deletes anything after a client has written to the index there.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,6 +22,9 @@ use super::definitions::drop_all;
 use super::parts::Step;
 use crate::server::Server;
 
+/// The report of a shard on which an index has ended.
+const HAS_ENDED: u64 = u64::MAX;
+
 const TICK: Duration = Duration::from_secs(1);
 /// The shards are asked this often within the limit of an index.
 const CHECKS_PER_LIMIT: u32 = 8;
@@ -32,44 +35,52 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_hours(1);
 pub(crate) struct Uses(RefCell<BTreeMap<u64, Use>>);
 
 #[derive(Clone, Copy)]
-pub(super) struct Use {
-    /// A new leader does not know the earlier uses, so its term counts as a change.
+struct Use {
+    /// A new leader does not know the earlier uses, so its term counts as a write.
     term: Term,
-    changes: u64,
+    writes: u64,
     /// When the above were first seen.
-    pub(super) changed_at: Instant,
+    written_at: Instant,
     searched_at: Instant,
-}
-
-impl Use {
-    pub(super) fn idle_time(self) -> Duration {
-        self.changed_at.max(self.searched_at).elapsed()
-    }
+    /// Whether the last report has found no write within the limit, and there has been no use since.
+    is_due: bool,
+    has_ended: bool,
 }
 
 impl Uses {
-    /// `changes` is the number that the index has had.
-    pub(super) fn observe(&self, id: u64, term: Term, changes: u64) -> Use {
+    /// `writes` is the number that the index has had.
+    pub(super) fn observe(&self, id: u64, term: Term, writes: u64) {
         let (now, mut uses) = (Instant::now(), self.0.borrow_mut());
-        let new = Use { term, changes, changed_at: now, searched_at: now };
+        let (written_at, searched_at) = (now, now);
+        let new = Use { term, writes, written_at, searched_at, is_due: false, has_ended: false };
         let last = uses.entry(id).or_insert(new);
-        if (last.term, last.changes) != (term, changes) {
-            *last = new;
+        if (last.term, last.writes) != (term, writes) {
+            *last = Use { has_ended: last.has_ended, ..new };
         }
-        *last
     }
 
-    pub(super) fn note_search(&self, id: u64) {
-        self.0.borrow_mut().entry(id).and_modify(|last| last.searched_at = Instant::now());
+    /// Returns the milliseconds for which an index has been idle, or [`HAS_ENDED`].
+    pub(super) fn report(&self, id: u64, limit: Duration) -> u64 {
+        self.0.borrow_mut().get_mut(&id).map_or(0, |last| {
+            last.is_due = last.written_at.elapsed() >= limit;
+            let idle_ms = last.written_at.max(last.searched_at).elapsed().as_millis() as u64;
+            if last.has_ended { HAS_ENDED } else { idle_ms }
+        })
     }
 
-    /// For the keys that the end of an index has deleted.
-    pub(super) fn ignore_changes(&self, id: u64, count: u64) {
-        self.0.borrow_mut().entry(id).and_modify(|last| last.changes += count);
+    /// Returns whether the documents may be deleted.
+    pub(super) fn end_if_due(&self, id: u64) -> bool {
+        self.0.borrow_mut().get_mut(&id).is_some_and(|last| {
+            last.has_ended |= last.is_due;
+            last.is_due
+        })
     }
 
-    pub(super) fn forget(&self, id: u64) {
-        self.0.borrow_mut().remove(&id);
+    /// Notes a search, unless the index has ended.
+    pub(super) fn admit_search(&self, id: u64) -> bool {
+        let mut uses = self.0.borrow_mut();
+        let last = uses.get_mut(&id).filter(|last| !last.has_ended);
+        last.map(|last| (last.searched_at, last.is_due) = (Instant::now(), false)).is_some()
     }
 }
 
@@ -78,8 +89,6 @@ struct Temporary {
     name: Vec<u8>,
     limit: Duration,
     check_at: Instant,
-    /// Whether the deletion of its documents has begun.
-    has_expired: bool,
 }
 
 /// Runs until dropped.
@@ -99,14 +108,13 @@ pub(crate) async fn run(server: Rc<Server>) {
             return;
         }
         for (id, index) in &mut indexes {
-            if !is_responsible(&server) {
-                index.has_expired = false;
-            } else if Instant::now() >= index.check_at
+            if Instant::now() >= index.check_at
+                && is_responsible(&server)
                 && let Err(error) = check(&server, *id, index).await
                 && error != REPLACED
             {
                 let name = quoris_resp::excerpt(&index.name);
-                tracing::debug!(index = %name, %error, "failed to expire a temporary index");
+                tracing::warn!(index = %name, %error, "failed to check or expire a temporary index");
             }
         }
     }
@@ -121,7 +129,7 @@ fn temporary_indexes(
     let indexes = topology.indexes().records().filter_map(|record| {
         let limit = server.shard.index_definition(record).ok()?.idle_limit()?;
         let (db, name, check_at) = (record.db, record.name.0.clone(), Instant::now());
-        let new = Temporary { db, name, limit, check_at, has_expired: false };
+        let new = Temporary { db, name, limit, check_at };
         Some((record.id, known.remove(&record.id).unwrap_or(new)))
     });
     indexes.collect()
@@ -136,19 +144,27 @@ fn is_responsible(server: &Server) -> bool {
 }
 
 async fn check(server: &Server, id: u64, index: &mut Temporary) -> Result {
-    let (target, asked_at) = ((index.db, &index.name[..], id), Instant::now());
-    if !index.has_expired {
-        index.check_at = asked_at + (index.limit / CHECKS_PER_LIMIT).min(CHECK_INTERVAL_MAX);
+    let target = (index.db, &index.name[..], id);
+    index.check_at = Instant::now() + (index.limit / CHECKS_PER_LIMIT).min(CHECK_INTERVAL_MAX);
+    loop {
+        let asked_at = Instant::now();
         let outputs = run_step(server, target, Step::IdleTime).await?.outputs;
-        let idle_ms =
+        let reports =
             outputs.iter().map(|it| it.first_chunk().map_or(0, |it| u64::from_be_bytes(*it)));
+        let has_ended = reports.clone().max() == Some(HAS_ENDED);
         // The shards answer at different times, and must have been idle together.
-        if Duration::from_millis(idle_ms.min().unwrap_or(0)) < index.limit + asked_at.elapsed() {
+        if !has_ended
+            && Duration::from_millis(reports.min().unwrap_or(0)) < index.limit + asked_at.elapsed()
+        {
             return Ok(());
         }
-        (index.has_expired, index.check_at) = (true, asked_at);
+        index.check_at = asked_at;
+        // A search can still save the index, so only the next reports tell whether it has ended.
+        delete_all(server, target, Step::Expire).await?;
+        if has_ended {
+            break;
+        }
     }
-    delete_all(server, target, Step::Expire).await?;
     drop_all(server, &[id]).await?;
     tracing::info!(index = %quoris_resp::excerpt(&index.name), "dropped an idle temporary index");
     Ok(())

@@ -220,7 +220,9 @@ fn decode_payload(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::LoadedVal
         boxed.0.limit_error().map_or(Ok(()), |text| Err(CommandError::fixed(text)))?;
     }
     let bytes_max = cx.element_bytes_max();
-    if payload.len() > bytes_max && loaded.value.view().has_longer_element(bytes_max) {
+    if payload.len() + expanded_bytes > bytes_max
+        && loaded.value.view().has_longer_element(bytes_max)
+    {
         return Err(OUT_OF_MEMORY);
     }
     cx.charge(expanded_bytes)?;

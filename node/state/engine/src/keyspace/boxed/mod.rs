@@ -174,7 +174,9 @@ impl Boxed {
             kind::MODULE | kind::MODULE_PRE_GA => match (kind, encoding.length()?) {
                 (kind::MODULE, bloom::TYPE_ID) => Ok(Self::new(BloomFilter::default())),
                 (kind::MODULE, json::TYPE_ID) => Ok(Self::new(Document::default())),
-                (kind::MODULE, suggestions::TYPE_ID) => Ok(Self::new(Suggestions::default())),
+                (kind::MODULE, suggestions::TYPE_ID | suggestions::COUNTED_TYPE_ID) => {
+                    Ok(Self::new(Suggestions::default()))
+                }
                 (kind::MODULE, type_id) if module::is_same_type(type_id, json::TYPE_ID) => {
                     Err(RdbError::JsonEncoding)
                 }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Both strings have an additional last byte, which is ignored. A migration chunk is the encoding
-//! of a dictionary without the count. A dictionary from Redis 7 can be empty.
+//! of a dictionary without the count. A dictionary from Redis 7 can be empty. In version 2 of the
+//! encoding, which is only read, a suggestion can end with an unused integer.
 
 use alloc::borrow::Cow;
 
@@ -20,6 +21,7 @@ use crate::types::suggestions::{Suggestions, Text};
 
 const TYPE_NAME: &str = "trietype0";
 pub(super) const TYPE_ID: u64 = module::type_id(TYPE_NAME, 1);
+pub(super) const COUNTED_TYPE_ID: u64 = module::type_id(TYPE_NAME, 2);
 
 /// The most that the fields of the dictionary, or of one suggestion, add to its strings.
 const FIELD_BYTES_MAX: usize = 20;
@@ -93,25 +95,14 @@ impl BoxedType for Suggestions {
         next
     }
 
-    fn load(&mut self, kind: u8, input: &mut Input<'_>) -> Result<(), RdbError> {
-        let type_id = input.length()?;
-        self.load_part(kind, type_id, input)?;
+    fn load(&mut self, _: u8, input: &mut Input<'_>) -> Result<(), RdbError> {
+        input.length()?;
         while !load_next(self, input)? {}
         Ok(())
     }
 
-    /// The first part is the count, which follows from the others.
-    fn load_part(
-        &mut self,
-        _: u8,
-        remaining: u64,
-        input: &mut Input<'_>,
-    ) -> Result<bool, RdbError> {
-        if remaining == TYPE_ID {
-            input.module_integer().map(|_| false)
-        } else {
-            load_next(self, input)
-        }
+    fn load_part(&mut self, _: u8, _: u64, input: &mut Input<'_>) -> Result<bool, RdbError> {
+        load_next(self, input)
     }
 
     fn save_chunk(
@@ -164,10 +155,13 @@ fn save_string(string: &[u8], out: &mut Output<'_>) {
     out.bytes.push(0);
 }
 
-/// Reads a suggestion or the terminator, and returns whether it was the terminator.
+/// Reads a suggestion, an integer or the terminator, and returns whether it was the terminator.
 fn load_next(dictionary: &mut Suggestions, input: &mut Input<'_>) -> Result<bool, RdbError> {
     if input.module_end()? {
         return Ok(true);
+    }
+    if input.clone().length()? != module::STRING {
+        return input.module_integer().map(|_| false);
     }
     let text = Text::new(without_last_byte(&load_string(input)?)).ok_or(CORRUPT)?;
     let weight = input.module_double()? as f32;
