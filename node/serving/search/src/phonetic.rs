@@ -11,8 +11,12 @@ const LETTERS_MAX: usize = 64;
 const C_CEDILLA: u8 = 0x80;
 const N_TILDE: u8 = 0x81;
 
-/// Returns `None` for a folded word without any sound, such as a number or one in another script.
+/// Returns `None` for a folded word without any sound, such as one in another script, and for one with a
+/// digit: model numbers would otherwise all sound alike.
 pub(crate) fn code(word: &str) -> Option<String> {
+    if word.contains(char::is_numeric) {
+        return None;
+    }
     let letters = word.chars().take(LETTERS_MAX).map(|letter| match letter {
         'a'..='z' => letter.to_ascii_uppercase() as u8,
         'ç' => C_CEDILLA,

@@ -48,6 +48,10 @@ impl Parser<'_> {
         {
             return self.shape(start, field, *relation);
         }
+        if field.is_some_and(|field| matches!(self.kind(field), FieldKind::Shape(_))) {
+            return Err(start
+                .error("Expected WITHIN, CONTAINS, INTERSECTS or DISJOINT for a GEOSHAPE field"));
+        }
         let mut values = Vec::new();
         while values.len() <= 4 && !self.scanner.accept("]") {
             values.push(self.bound()?);
@@ -75,6 +79,9 @@ impl Parser<'_> {
         field: Option<usize>,
         relation: Relation,
     ) -> Result<Node> {
+        if self.syntax.dialect < 2 {
+            return Err(invalid!("A query on shapes needs DIALECT 2 or higher"));
+        }
         let text = self.parameter()?;
         self.scanner.expect("]")?;
         let Some((field, &FieldKind::Shape(system))) = field.map(|field| (field, self.kind(field)))

@@ -55,11 +55,14 @@ impl Shape {
     /// Parses well-known text, in linear time. A ring may run in either direction, and need not
     /// repeat its first vertex. The result is yet to be [validated](Shape::validate).
     pub fn parse(system: System, text: &[u8]) -> Result<Self> {
-        if let Some(rest) = text.strip_prefix(b"POINT") {
+        let after = |name: &[u8]| {
+            let (start, rest) = text.trim_ascii_start().split_at_checked(name.len())?;
+            start.eq_ignore_ascii_case(name).then_some(rest)
+        };
+        if let Some(rest) = after(b"POINT") {
             return parse_vertex(system, enclosed(rest)?).map(Shape::Point);
         }
-        let rest =
-            text.strip_prefix(b"POLYGON").ok_or_else(|| invalid!("unknown geometry type"))?;
+        let rest = after(b"POLYGON").ok_or_else(|| invalid!("unknown geometry type"))?;
         let (mut rings, mut count) = (Vec::new(), 0);
         for ring in enclosed(rest)?.trim_ascii().split_inclusive(|byte| *byte == b')') {
             let ring = match ring.trim_ascii_start() {

@@ -209,3 +209,16 @@ VECTOR {
 ";
     assert_eq!(request.unwrap().explain(&definition), expected);
 }
+
+#[test]
+fn words_with_digits_have_no_sound() {
+    run(
+        "i SCHEMA t TEXT PHONETIC dm:en",
+        "
+        HSET a t 'model x100'
+        HSET b t 'model x200'
+        ? modle x100 -> [1 a]
+        ? model -x100 -> [1 b]
+        ",
+    );
+}

@@ -30,8 +30,9 @@ fn relations_include_boundaries_except_for_a_point_within_a_polygon() {
             HSET none g a
             ? ismissing(@s) -> [1 none]
             ? @s:[WITHIN $w] -> error: No such parameter `w`
+            ? @s:[NEAR 1] -> error: Expected WITHIN, CONTAINS…
             ? @s:[WITHIN POINT(1 1)] -> error: Syntax error…
-            '@s:[WITHIN $w]' PARAMS 2 w 'POINT(1 1)' -> error: Syntax error…
+            '@s:[WITHIN $w]' PARAMS 2 w 'POINT(1 1)' -> error: A query on shapes needs DIALECT 2…
             ",
         );
         let square = "POLYGON((2 2,2 4,4 4,4 2,2 2))";
@@ -41,6 +42,7 @@ fn relations_include_boundaries_except_for_a_point_within_a_polygon() {
             ("@s:[INTERSECTS $w]", square, "[4 box edge frame middle]"),
             ("@s:[DISJOINT $w]", "POINT(3 3)", "[2 edge frame]"),
             ("@s:[CONTAINS $w]", "POINT(3 3)", "[1 box]"),
+            ("@s:[CONTAINS $w]", "point (3 3)", "[1 box]"),
             ("@s:[CONTAINS $w]", "POINT(4 3)", "[0]"),
             ("@s:[CONTAINS $w]", "POLYGON((4 2.5,6 3,4 3.5))", "[1 frame]"),
             ("@s:[CONTAINS $w]", "POLYGON((1 1,5 1,5 5,1 5))", "[0]"),

@@ -83,7 +83,8 @@ const NO_MAX: CommandError = CommandError::fixed("MAX: Expected an argument, but
 const BAD_MAX: CommandError =
     CommandError::fixed("MAX: Could not convert argument to expected type");
 const MAX_RANGE: CommandError = CommandError::fixed("MAX: Value is outside acceptable bounds");
-const LONG_PREFIX: CommandError = CommandError::fixed("Invalid query");
+const LONG_PREFIX: CommandError =
+    CommandError::fixed("Invalid query: the prefix has more than 100 characters");
 
 fn unknown_option(option: &[u8]) -> CommandError {
     CommandError::text(format!("Unrecognized argument: {}", truncate_arg(option)))

@@ -41,6 +41,9 @@ const NOT_COMMITTED: CommandError = CommandError::fixed(
 const OVERLOADED: CommandError = CommandError::fixed(
     "TRYAGAIN the indexes were not changed: earlier changes are still waiting for the topology group",
 );
+const MAY_NOT_DELETE: CommandError = CommandError::fixed(
+    "NOPERM A temporary index deletes its documents, so it needs write permission for all of its keys",
+);
 const ALIAS_TOO_LONG: CommandError = CommandError::fixed("ERR the alias is too long");
 const ALIAS_BYTES_MAX: usize = 4096;
 
@@ -190,7 +193,7 @@ fn create(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
         call.check_access(cx, &definition, KeyAccess::READ)?;
         // A temporary index deletes its documents.
         if definition.idle_limit().is_some() {
-            call.check_access(cx, &definition, KeyAccess::REMOVE)?;
+            call.check_access(cx, &definition, KeyAccess::REMOVE).map_err(|_| MAY_NOT_DELETE)?;
             let deletion =
                 Call::new(call.db, [&b"ft.dropindex"[..], definition.name(), b"dd"].into_iter());
             cx.gateway.acl.check_again(cx.session, &deletion.bytes)?;

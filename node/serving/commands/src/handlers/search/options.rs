@@ -14,9 +14,9 @@ use crate::subcommands;
 
 pub(crate) const COMMANDS: &[NodeCommand] = &[CONFIG];
 
-/// Each is the name of a directive without its prefix, and with other separators.
+/// Each is the name of a directive without its prefix, and with other separators. One has two names.
 const OPTIONS: &str = "TIMEOUT DEFAULT_DIALECT DEFAULT_SCORER ON_TIMEOUT ON_OOM MINPREFIX MINSTEMLEN \
-    MAXPREFIXEXPANSIONS MAXSEARCHRESULTS MAXAGGREGATERESULTS MAXDOCTABLESIZE MIN_PHONETIC_TERM_LEN \
+    MAXPREFIXEXPANSIONS MAXEXPANSIONS MAXSEARCHRESULTS MAXAGGREGATERESULTS MAXDOCTABLESIZE MIN_PHONETIC_TERM_LEN \
     MULTI_TEXT_SLOP BM25STD_TANH_FACTOR CURSOR_MAX_IDLE INDEX_CURSOR_LIMIT WORKERS \
     MIN_OPERATION_WORKERS EXTLOAD FRISOINI NOGC GCSCANSIZE FORK_GC_RUN_INTERVAL FORK_GC_RETRY_INTERVAL \
     FORK_GC_CLEAN_THRESHOLD FORKGC_SLEEP_BEFORE_EXIT UNION_ITERATOR_HEAP NO_MEM_POOLS \
@@ -63,7 +63,7 @@ const SET: NodeCommand = NodeCommand::new(
 
 fn directive_of(option: &str) -> &'static Directive {
     let letters = |name: &str| name.to_ascii_lowercase().replace(['-', '_'], "");
-    let sought = letters(option);
+    let sought = letters(if option == "MAXEXPANSIONS" { "MAXPREFIXEXPANSIONS" } else { option });
     let matches =
         |it: &&Directive| it.name.strip_prefix("search-").is_some_and(|it| letters(it) == sought);
     DIRECTIVES.iter().find(matches).expect("each option has a directive")

@@ -17,6 +17,7 @@ use quoris_env::next_tick;
 use quoris_types::Term;
 use tokio::time::Instant;
 
+use super::NOT_CURRENT;
 use super::coordinator::{REPLACED, delete_all, run_step};
 use super::definitions::drop_all;
 use super::parts::Step;
@@ -159,6 +160,11 @@ async fn check(server: &Server, id: u64, index: &mut Temporary) -> Result {
             return Ok(());
         }
         index.check_at = asked_at;
+        // An index that cannot be dropped must keep its documents.
+        let proposer = &server.gateway.cluster.proposer;
+        if !proposer.catch_up_on_records(&proposer.quorum_deadline()).await {
+            return Err(NOT_CURRENT);
+        }
         // A search can still save the index, so only the next reports tell whether it has ended.
         delete_all(server, target, Step::Expire).await?;
         if has_ended {
