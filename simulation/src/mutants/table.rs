@@ -970,7 +970,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         description: "a search does not keep a temporary index alive",
         arguments: "--profile outages --workload search",
-        file: "node/serving/commands/src/handlers/search/temporary.rs",
+        file: "node/serving/commands/src/index_uses.rs",
         original: "last.written_at.max(last.searched_at)",
         replacement: "(if ENABLED { last.written_at } else { ORIGINAL })",
     },

@@ -22,6 +22,7 @@ mod configured_users;
 pub mod declare;
 mod file_edits;
 pub mod handlers;
+mod index_uses;
 mod lifecycle;
 mod peer_reports;
 mod reconfigure;

@@ -9,7 +9,7 @@ use quoris_topology::{ShardId, Topology};
 use quoris_types::SlotRange;
 use tokio::time::Instant;
 
-use crate::handlers::search::temporary::Uses;
+use crate::index_uses::Uses;
 
 /// A node's state for the `FT.*` commands of its clients.
 pub(crate) struct SearchState {

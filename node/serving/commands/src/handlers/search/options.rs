@@ -1,7 +1,6 @@
 //! `FT.CONFIG`: the `search-*` directives under the names that they had before Redis 8.
 
-use quoris_config::Directive;
-use quoris_config::table::DIRECTIVES;
+use quoris_config::table::lookup;
 use quoris_engine::spec::{Categories, Flags, Group, Spec, string};
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::Outcome;
@@ -14,15 +13,49 @@ use crate::subcommands;
 
 pub(crate) const COMMANDS: &[NodeCommand] = &[CONFIG];
 
-/// Each is the name of a directive without its prefix, and with other separators. One has two names.
-const OPTIONS: &str = "TIMEOUT DEFAULT_DIALECT DEFAULT_SCORER ON_TIMEOUT ON_OOM MINPREFIX MINSTEMLEN \
-    MAXPREFIXEXPANSIONS MAXEXPANSIONS MAXSEARCHRESULTS MAXAGGREGATERESULTS MAXDOCTABLESIZE MIN_PHONETIC_TERM_LEN \
-    MULTI_TEXT_SLOP BM25STD_TANH_FACTOR CURSOR_MAX_IDLE INDEX_CURSOR_LIMIT WORKERS \
-    MIN_OPERATION_WORKERS EXTLOAD FRISOINI NOGC GCSCANSIZE FORK_GC_RUN_INTERVAL FORK_GC_RETRY_INTERVAL \
-    FORK_GC_CLEAN_THRESHOLD FORKGC_SLEEP_BEFORE_EXIT UNION_ITERATOR_HEAP NO_MEM_POOLS \
-    PARTIAL_INDEXED_DOCS RAW_DOCID_ENCODING VSS_MAX_RESIZE BG_INDEX_SLEEP_GAP TIERED_HNSW_BUFFER_LIMIT \
-    ENABLE_UNSTABLE_FEATURES _NUMERIC_COMPRESS _NUMERIC_RANGES_PARENTS _FREE_RESOURCE_ON_THREAD \
-    _PRINT_PROFILE_CLOCK _PRIORITIZE_INTERSECT_UNION_CHILDREN";
+/// Each with its directive.
+const OPTIONS: &[(&str, &str)] = &[
+    ("TIMEOUT", "search-timeout"),
+    ("DEFAULT_DIALECT", "search-default-dialect"),
+    ("DEFAULT_SCORER", "search-default-scorer"),
+    ("ON_TIMEOUT", "search-on-timeout"),
+    ("ON_OOM", "search-on-oom"),
+    ("MINPREFIX", "search-min-prefix"),
+    ("MINSTEMLEN", "search-min-stem-len"),
+    ("MAXPREFIXEXPANSIONS", "search-max-prefix-expansions"),
+    ("MAXEXPANSIONS", "search-max-prefix-expansions"),
+    ("MAXSEARCHRESULTS", "search-max-search-results"),
+    ("MAXAGGREGATERESULTS", "search-max-aggregate-results"),
+    ("MAXDOCTABLESIZE", "search-max-doctablesize"),
+    ("MIN_PHONETIC_TERM_LEN", "search-min-phonetic-term-len"),
+    ("MULTI_TEXT_SLOP", "search-multi-text-slop"),
+    ("BM25STD_TANH_FACTOR", "search-bm25std-tanh-factor"),
+    ("CURSOR_MAX_IDLE", "search-cursor-max-idle"),
+    ("INDEX_CURSOR_LIMIT", "search-index-cursor-limit"),
+    ("WORKERS", "search-workers"),
+    ("MIN_OPERATION_WORKERS", "search-min-operation-workers"),
+    ("EXTLOAD", "search-ext-load"),
+    ("FRISOINI", "search-friso-ini"),
+    ("NOGC", "search-no-gc"),
+    ("GCSCANSIZE", "search-gc-scan-size"),
+    ("FORK_GC_RUN_INTERVAL", "search-fork-gc-run-interval"),
+    ("FORK_GC_RETRY_INTERVAL", "search-fork-gc-retry-interval"),
+    ("FORK_GC_CLEAN_THRESHOLD", "search-fork-gc-clean-threshold"),
+    ("FORKGC_SLEEP_BEFORE_EXIT", "search-fork-gc-sleep-before-exit"),
+    ("UNION_ITERATOR_HEAP", "search-union-iterator-heap"),
+    ("NO_MEM_POOLS", "search-no-mem-pools"),
+    ("PARTIAL_INDEXED_DOCS", "search-partial-indexed-docs"),
+    ("RAW_DOCID_ENCODING", "search-raw-docid-encoding"),
+    ("VSS_MAX_RESIZE", "search-vss-max-resize"),
+    ("BG_INDEX_SLEEP_GAP", "search-bg-index-sleep-gap"),
+    ("TIERED_HNSW_BUFFER_LIMIT", "search-tiered-hnsw-buffer-limit"),
+    ("ENABLE_UNSTABLE_FEATURES", "search-enable-unstable-features"),
+    ("_NUMERIC_COMPRESS", "search-_numeric-compress"),
+    ("_NUMERIC_RANGES_PARENTS", "search-_numeric-ranges-parents"),
+    ("_FREE_RESOURCE_ON_THREAD", "search-_free-resource-on-thread"),
+    ("_PRINT_PROFILE_CLOCK", "search-_print-profile-clock"),
+    ("_PRIORITIZE_INTERSECT_UNION_CHILDREN", "search-_prioritize-intersect-union-children"),
+];
 
 /// `FT.CONFIG subcommand`
 const CONFIG: NodeCommand = NodeCommand::container(
@@ -41,14 +74,14 @@ const fn spec(name: &'static str, summary: &'static str) -> Spec {
 const GET: NodeCommand = NodeCommand::infallible(
     Scope::Connection,
     spec("get", "Returns one option, or all.").sub_args(&[string("option")]),
-    |cx, args, reply| write_options(cx, args.get(2), /* describes */ false, reply),
+    |cx, args, reply| write_options(cx, args, /* describes */ false, reply),
 );
 
 /// `FT.CONFIG HELP <option | *>`
 const HELP: NodeCommand = NodeCommand::infallible(
     Scope::Connection,
     spec("help", "Describes one option, or all.").sub_args(&[string("option")]),
-    |cx, args, reply| write_options(cx, args.get(2), /* describes */ true, reply),
+    |cx, args, reply| write_options(cx, args, /* describes */ true, reply),
 );
 
 /// `FT.CONFIG SET option value`
@@ -61,24 +94,16 @@ const SET: NodeCommand = NodeCommand::new(
     set,
 );
 
-fn directive_of(option: &str) -> &'static Directive {
-    let letters = |name: &str| name.to_ascii_lowercase().replace(['-', '_'], "");
-    let sought = letters(if option == "MAXEXPANSIONS" { "MAXPREFIXEXPANSIONS" } else { option });
-    let matches =
-        |it: &&Directive| it.name.strip_prefix("search-").is_some_and(|it| letters(it) == sought);
-    DIRECTIVES.iter().find(matches).expect("each option has a directive")
-}
-
-fn write_options(cx: &NodeCx<'_>, name: &[u8], describes: bool, reply: &mut Writer<'_>) {
-    let is_selected = |option: &&str| name == b"*" || name.eq_ignore_ascii_case(option.as_bytes());
-    let options: Vec<_> = OPTIONS.split(' ').filter(is_selected).collect();
+fn write_options(cx: &NodeCx<'_>, args: Args<'_>, describes: bool, reply: &mut Writer<'_>) {
+    let is_selected = |(option, _): &&(&str, _)| args.get(2) == b"*" || args.is_keyword(2, option);
+    let options: Vec<_> = OPTIONS.iter().filter(is_selected).collect();
     if reply.is_resp3() {
         reply.map(options.len())
     } else {
         reply.array(options.len())
     }
-    for option in options {
-        let directive = directive_of(option);
+    for (option, name) in options {
+        let directive = lookup(name).expect("each option has a directive");
         if !reply.is_resp3() {
             reply.array(if describes { 5 } else { 2 });
         }
@@ -99,9 +124,8 @@ fn write_options(cx: &NodeCx<'_>, name: &[u8], describes: bool, reply: &mut Writ
 }
 
 fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    let option =
-        OPTIONS.split(' ').find(|option| args.get(2).eq_ignore_ascii_case(option.as_bytes()));
-    let name = directive_of(option.ok_or(CommandError::fixed("Invalid option"))?).name;
+    let option = OPTIONS.iter().find(|(option, _)| args.is_keyword(2, option));
+    let (_, name) = option.ok_or(CommandError::fixed("Invalid option"))?;
     let value = match args.get(3) {
         _ if args.is_keyword(3, "true") => b"yes",
         _ if args.is_keyword(3, "false") => &b"no"[..],

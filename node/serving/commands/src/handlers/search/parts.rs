@@ -78,7 +78,7 @@ pub(super) enum Step {
     Delete,
     /// Like `Execute`, but the part of an aggregation may have groups instead of rows.
     Group,
-    /// Returns the [idle time](super::temporary::Uses::report) of a temporary index.
+    /// Returns the [idle time](crate::index_uses::Uses::report) of a temporary index.
     IdleTime,
     /// Like `Delete`, but only for a temporary index that has not been used since it was found idle.
     Expire,

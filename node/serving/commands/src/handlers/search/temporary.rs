@@ -7,83 +7,25 @@
 //! An index has *ended* once any shard has begun to delete its documents. That shard refuses searches,
 //! which would be incomplete. No shard deletes anything after a client has written to the index there.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use quoris_engine::Result;
 use quoris_env::next_tick;
-use quoris_types::Term;
 use tokio::time::Instant;
 
 use super::NOT_CURRENT;
 use super::coordinator::{REPLACED, delete_all, run_step};
 use super::definitions::drop_all;
 use super::parts::Step;
+use crate::index_uses::HAS_ENDED;
 use crate::server::Server;
-
-/// The report of a shard on which an index has ended.
-const HAS_ENDED: u64 = u64::MAX;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The shards are asked this often within the limit of an index.
 const CHECKS_PER_LIMIT: u32 = 8;
 const CHECK_INTERVAL_MAX: Duration = Duration::from_hours(1);
-
-/// The last use of each temporary index on the shard that this node leads, by its ID.
-#[derive(Default)]
-pub(crate) struct Uses(RefCell<BTreeMap<u64, Use>>);
-
-#[derive(Clone, Copy)]
-struct Use {
-    /// A new leader does not know the earlier uses, so its term counts as a write.
-    term: Term,
-    writes: u64,
-    /// When the above were first seen.
-    written_at: Instant,
-    searched_at: Instant,
-    /// Whether the last report has found no write within the limit, and there has been no use since.
-    is_due: bool,
-    has_ended: bool,
-}
-
-impl Uses {
-    /// `writes` is the number that the index has had.
-    pub(super) fn observe(&self, id: u64, term: Term, writes: u64) {
-        let (now, mut uses) = (Instant::now(), self.0.borrow_mut());
-        let (written_at, searched_at) = (now, now);
-        let new = Use { term, writes, written_at, searched_at, is_due: false, has_ended: false };
-        let last = uses.entry(id).or_insert(new);
-        if (last.term, last.writes) != (term, writes) {
-            *last = Use { has_ended: last.has_ended, ..new };
-        }
-    }
-
-    /// Returns the milliseconds for which an index has been idle, or [`HAS_ENDED`].
-    pub(super) fn report(&self, id: u64, limit: Duration) -> u64 {
-        self.0.borrow_mut().get_mut(&id).map_or(0, |last| {
-            last.is_due = last.written_at.elapsed() >= limit;
-            let idle_ms = last.written_at.max(last.searched_at).elapsed().as_millis() as u64;
-            if last.has_ended { HAS_ENDED } else { idle_ms }
-        })
-    }
-
-    /// Returns whether the documents may be deleted.
-    pub(super) fn end_if_due(&self, id: u64) -> bool {
-        self.0.borrow_mut().get_mut(&id).is_some_and(|last| {
-            last.has_ended |= last.is_due;
-            last.is_due
-        })
-    }
-
-    /// Notes a search, unless the index has ended.
-    pub(super) fn admit_search(&self, id: u64) -> bool {
-        let mut uses = self.0.borrow_mut();
-        let last = uses.get_mut(&id).filter(|last| !last.has_ended);
-        last.map(|last| (last.searched_at, last.is_due) = (Instant::now(), false)).is_some()
-    }
-}
 
 struct Temporary {
     db: u16,
@@ -103,7 +45,7 @@ pub(crate) async fn run(server: Rc<Server>) {
         let current = Some(view.topology().indexes().version());
         if std::mem::replace(&mut version, current) != current {
             indexes = temporary_indexes(&server, indexes);
-            server.search.uses.0.borrow_mut().retain(|id, _| indexes.contains_key(id));
+            server.search.uses.retain(|id| indexes.contains_key(&id));
         }
         if indexes.is_empty() && changes.changed().await.is_err() {
             return;
