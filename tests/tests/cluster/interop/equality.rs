@@ -148,6 +148,8 @@ fn export_never_replaces_an_index_that_redis_has() {
              attributes [ [ identifier title attribute title type TEXT WEIGHT 1 ] ]",
         )),
         ["FT.SYNDUMP" | "FT.ALIASLIST", _] => Some(array("")),
+        // This only asks whether the server has the type.
+        ["FT.SUGLEN"] => None,
         [name, ..] if name.starts_with("FT.") => {
             changes.send(args.join(" ")).unwrap();
             Some("+OK\r\n".into())
