@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use quoris_tests::client::wait_for_field;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
 
@@ -90,5 +91,28 @@ fn information_counts_the_writes_during_a_build() {
         let report = client.call(&format!("FT.INFO i{round}"));
         assert!(report.contains(" num_docs 1 "), "{report}");
         assert_eq!(client.call(&format!("FT.SEARCH i{round} y; HSET new{round}:b t x")), "[0]; 1");
+    }
+}
+
+#[test]
+fn indexes_with_nested_prefixes_see_their_writes() {
+    let node = Node::start(&NO_TIMEOUT);
+    let client = &mut Client::connect(node.address());
+    let (prefixes, mut keys) = (["ab", "ad", "c", "a", "ac", "b"], Vec::new());
+    for (round, new) in prefixes.iter().enumerate() {
+        let create = format!("FT.CREATE {new} PREFIX 1 {new} SCHEMA t TEXT");
+        assert_eq!(client.call(&create), "OK");
+        wait_for_field(node.address(), "quoris_search_building_indexes", 0);
+        for prefix in prefixes {
+            keys.push(format!("{prefix}z{round}"));
+            assert_eq!(client.call(&format!("HSET {prefix}z{round} t x")), "1");
+        }
+        for prefix in &prefixes[..=round] {
+            let count = keys.iter().filter(|key| key.starts_with(prefix)).count();
+            assert_eq!(
+                client.call(&format!("FT.SEARCH {prefix} * LIMIT 0 0")),
+                format!("[{count}]")
+            );
+        }
     }
 }

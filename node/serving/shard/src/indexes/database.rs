@@ -152,11 +152,11 @@ impl DatabaseIndexes {
         changes: DefinitionChanges,
         have_fit: bool,
     ) -> bool {
-        let mut have_prefixes_changed = false;
+        let mut has_lost_prefix = false;
         for id in changes.removed {
             let Some(local) = self.indexes.remove(&id) else { continue };
             for prefix in local.index().definition().prefixes() {
-                have_prefixes_changed |= self.remove_prefix(prefix, id);
+                has_lost_prefix |= self.remove_prefix(prefix, id);
             }
             self.summary.remove(&local, resources);
             local.release(resources);
@@ -164,7 +164,8 @@ impl DatabaseIndexes {
         let (keyspace, was_empty) = (engine.keyspace(), self.indexes.is_empty());
         for (id, definition) in changes.set {
             for prefix in definition.prefixes() {
-                have_prefixes_changed |= self.add_prefix(prefix, id);
+                self.add_prefix(prefix, id);
+                keyspace.try_database(self.db).inspect(|database| database.follow_prefix(prefix));
             }
             self.indexes.entry(id).or_insert_with(|| {
                 let local = LocalIndex::new(
@@ -180,7 +181,7 @@ impl DatabaseIndexes {
         }
         match keyspace.try_database(self.db) {
             Some(database) if self.indexes.is_empty() => database.remove_change_feed(),
-            Some(database) if was_empty || have_prefixes_changed && database.has_change_feed() => {
+            Some(database) if was_empty || has_lost_prefix && database.has_change_feed() => {
                 database.follow_changes(self.by_prefix.keys().map(Vec::as_slice));
             }
             _ => {}
@@ -188,13 +189,11 @@ impl DatabaseIndexes {
         !self.indexes.is_empty()
     }
 
-    /// Returns whether no index had the prefix.
-    fn add_prefix(&mut self, prefix: &[u8], id: u64) -> bool {
+    fn add_prefix(&mut self, prefix: &[u8], id: u64) {
         let ids = self.by_prefix.entry(prefix.to_vec()).or_default();
         let is_new = ids.is_empty();
         ids.insert(id);
         *self.prefix_lengths.entry(prefix.len()).or_default() += usize::from(is_new);
-        is_new
     }
 
     /// Returns whether it was the last index with the prefix.

@@ -96,6 +96,17 @@ impl Database {
         self.feed.0.borrow_mut().get_or_insert_default().prefixes = prefixes;
     }
 
+    /// Adds a prefix to the feed, if there is one.
+    pub fn follow_prefix(&self, prefix: &[u8]) {
+        let mut feed = self.feed.0.borrow_mut();
+        let Some(prefixes) = feed.as_mut().map(|feed| &mut feed.prefixes) else { return };
+        let start = prefixes.partition_point(|other| **other <= *prefix);
+        if !prefixes[..start].last().is_some_and(|shorter| prefix.starts_with(shorter)) {
+            let longer = prefixes[start..].partition_point(|other| other.starts_with(prefix));
+            prefixes.splice(start..start + longer, [prefix.to_vec()]);
+        }
+    }
+
     pub fn remove_change_feed(&self) {
         self.feed.0.take();
     }
