@@ -11,6 +11,8 @@ impl LongTimeSlice {
     pub fn begin() -> Self {
         const SLICE_NS: u64 = 10_000_000;
         set_slice(SLICE_NS);
+        // This thread may have preempted the one that has given it the work.
+        std::thread::yield_now();
         LongTimeSlice(())
     }
 }

@@ -184,12 +184,13 @@ pub(crate) struct Ranks {
 
 impl Ranks {
     pub fn new(set: &BitSet) -> Self {
-        let (mut words, mut len) = (vec![(0, 0); set.words.len()], 0);
+        // The allocator would clear a large block by returning its pages, which would then fault.
+        let (mut words, mut len) = (Vec::with_capacity(set.words.len()), 0);
         counting_bits(
             #[inline(always)]
             || {
-                for (entry, word) in words.iter_mut().zip(&set.words) {
-                    *entry = (*word, len);
+                for word in &set.words {
+                    words.push((*word, len));
                     len += word.count_ones() as usize;
                 }
             },
