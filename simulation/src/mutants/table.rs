@@ -974,4 +974,11 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         original: "last.written_at.max(last.searched_at)",
         replacement: "(if ENABLED { last.written_at } else { ORIGINAL })",
     },
+    Mutant {
+        description: "a search index keeps its documents through a flush",
+        arguments: "--profile migrations --workload search",
+        file: "node/serving/shard/src/indexes/database.rs",
+        original: "local.phase != Phase::Disabled;",
+        replacement: "!ENABLED && ORIGINAL",
+    },
 ];

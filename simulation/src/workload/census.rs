@@ -66,8 +66,7 @@ async fn flush(context: &mut Context) {
     while !context.stop.get() {
         context.think().await;
         // Each flush restarts the export of a migration.
-        let mut servers = context.machines.iter().filter_map(|it| it.running_server());
-        if servers.any(|it| !it.gateway.cluster.view.topology().migrations().is_empty()) {
+        if context.is_migrating() {
             continue;
         }
         // A new connection would flush database 0.

@@ -209,6 +209,11 @@ impl Context {
             .through_gateway(self.uses_gateway)
     }
 
+    fn is_migrating(&self) -> bool {
+        let mut servers = self.machines.iter().filter_map(|it| it.running_server());
+        servers.any(|it| !it.gateway.cluster.view.topology().migrations().is_empty())
+    }
+
     /// Clones the context with an independent random generator, for a concurrent task of the same
     /// client.
     fn fork(&mut self, stream: u64) -> Context {

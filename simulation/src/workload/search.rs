@@ -63,7 +63,47 @@ pub async fn run(context: &mut Context) {
     };
     let mut purger = context.fork(context.nodes.all().len() as u64 + 2);
     let mut idler = context.fork(context.nodes.all().len() as u64 + 3);
-    tokio::join!(write(context), join_all(searchers), change, purge(&mut purger), idle(&mut idler));
+    let mut flusher = context.fork(context.nodes.all().len() as u64 + 4);
+    let others = async { tokio::join!(purge(&mut purger), idle(&mut idler), flush(&mut flusher)) };
+    tokio::join!(write(context), join_all(searchers), change, others);
+}
+
+/// Flushes a database of its own, which drops its index or only empties it. A search must then agree
+/// with the keys about a document from before the flush, and about one from after it.
+async fn flush(context: &mut Context) {
+    const CREATE: &str = "FT.CREATE flushed SCHEMA number NUMERIC tag TAG text TEXT";
+    const SEARCH: &str = "FT.SEARCH flushed * NOCONTENT LIMIT 0 10000";
+    let (mut client, db) = (context.connect(), (14 + context.client % 2).to_string());
+    while !context.stop.get() {
+        sleep(context.rng.millis(0, 1000)).await;
+        // Each flush restarts the export of a migration, and a new connection would flush database 0.
+        if context.is_migrating()
+            || !matches!(client.request(&["SELECT", &db]).await, Outcome::Reply(_))
+            || !client.is_connected()
+        {
+            continue;
+        }
+        let [old, new] = [(); 2].map(|()| format!("{{flushed}}:{}", context.next_value()));
+        let script = format!(
+            "{CREATE};HSET {old} tag x;{SEARCH};FLUSHDB;{CREATE};HSET {new} tag x;EXISTS {old};{SEARCH};\
+             EXISTS {new}"
+        );
+        let replies = client.pipeline(&script.split(';').map(words).collect::<Vec<_>>()).await;
+        if let Some(
+            [_, Reply::Integer(1), .., Reply::Integer(1), had_old, Reply::Array(found), has_new],
+        ) = replies.as_deref()
+        {
+            let is_found = |key: &str| found.iter().any(|it| it.as_str() == Some(key));
+            assert!(
+                *had_old != Reply::Integer(0) || !is_found(&old),
+                "a search has found a flushed key"
+            );
+            assert!(
+                *has_new != Reply::Integer(1) || is_found(&new),
+                "a flush has hidden a later write"
+            );
+        }
+    }
 }
 
 /// Uses a temporary index at intervals around its limit. It must last that long after each use,
