@@ -34,7 +34,7 @@ impl Tasks {
         }
     }
 
-    /// Like [`Tasks::spawn`], for a handler of the cluster bus, which cannot spawn local tasks.
+    /// Like [`Tasks::spawn`], for the tasks of the cluster bus and of Raft, which cannot spawn local ones.
     pub fn spawn_later(&self, task: impl Future<Output = ()> + 'static) {
         if self.running.borrow().is_some() {
             self.queued.borrow_mut().push(Box::pin(task));

@@ -178,7 +178,7 @@ pub(crate) fn drop_indexes(
     let (clients, session) = (Rc::clone(&gateway.clients), Rc::clone(session));
     let (sender, receiver) = oneshot::channel::<()>();
     session.transport.begin_hold(HoldReason::Flush);
-    gateway.tasks.spawn(async move {
+    gateway.tasks.spawn_later(async move {
         if let Err(error) = commands.drop_indexes(ids).await {
             // Neither the reply nor an error would be true, so the client must see an unknown outcome.
             let (client, error) = (session.id, error.as_str());
