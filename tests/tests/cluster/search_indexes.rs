@@ -247,6 +247,9 @@ fn import_keeps_searching_a_temporary_index_of_the_target() {
         let statistics = query_text(target.address(), "INFO commandstats");
         statistics.contains("cmdstat_ft.search").then_some(())
     });
+    wait::until("the first copy is complete", || {
+        import.output().contains("replicating").then_some(())
+    });
     import.signal("-INT");
     import.finish().success();
     assert_eq!(definitions(&target), definitions(&source));
