@@ -503,6 +503,8 @@ impl<'a> Copier<'a> {
             if self.progress.is_live() && received > 0 {
                 self.progress.step(format!("receiving the RDB file: {}", format_bytes(received)));
             }
+        } else if !self.reports.changes.borrow().slots_to_check_for_deletions.is_empty() {
+            self.progress.step("looking for keys that the source lacks");
         } else if self.verifier.is_comparing_all() {
             self.progress.step("comparing all keys");
         } else if self.progress.is_live() {
