@@ -1,327 +1,255 @@
-//! The CPU time of every command on one node without persistence, relative to Redis.
+//! The CPU time of every command without persistence, on each path that a request can take, relative
+//! to one Redis.
 //!
-//! `commands.txt` lists the cases. A round loads the keys of a case, and sends its requests as one
-//! pipeline. It ends when the server is idle, so it includes the work of background threads.
+//! A round loads the keys of a case, and deals its requests to the clients in short pipelines. It ends
+//! when all nodes are idle, so it includes the work of followers and of background threads.
 
 use std::collections::BTreeMap;
-use std::net::TcpStream;
+use std::collections::btree_map::Entry;
+use std::sync::Barrier;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use quoris_client::{BlockingConnection, NO_LIMIT};
-use quoris_resp::Reply;
+use anyhow::{Context as _, Result, ensure};
 
-use crate::BenchOptions;
-use crate::page::report;
+use crate::command_cases::{Case, Flag, INSTANCES_MAX, Size};
+use crate::command_table::{self, Cell, Row};
+use crate::pipeline::{Connection, Pipeline};
 use crate::servers::{self, Durability, Server};
 use crate::table::median;
+use crate::{BenchOptions, filter};
 
-/// The CPU time that a round should take on the slower server.
-const ROUND_CPU_TIME: Duration = Duration::from_millis(20);
-const REQUESTS_MAX: usize = 2000;
-/// The number of rows on the performance page.
-const SLOWEST_COUNT: usize = 10;
+const CLIENTS: usize = 20;
+const PIPELINE_DEPTH: usize = 16;
+/// The numbers of instances that a round can have. With few of them, most paths share Redis's rounds.
+const COUNTS: [usize; 6] = [INSTANCES_MAX, 640, 160, 32, 8, 1];
+const ROUND_CPU_TIME_MAX: Duration = Duration::from_millis(60);
+const SIZE_NAMES: [&str; 2] = ["small", "large"];
 
-const LIBRARY: &str = "#!lua name=new
-    redis.register_function('increment', function(keys) return redis.call('INCR', keys[1]) end)
-    redis.register_function{function_name = 'get', flags = {'no-writes'},
-        callback = function(keys) return redis.call('GET', keys[1]) end}";
+/// A way to reach the data. All but the first use a standalone port.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Path {
+    Cluster,
+    Leader,
+    Follower,
+    Shards,
+}
 
-/// Runs the cases whose text contains `filter`. Prints all rows, and reports the slowest.
+impl Path {
+    const ALL: [Path; 4] = [Path::Cluster, Path::Leader, Path::Follower, Path::Shards];
+
+    fn title(self) -> &'static str {
+        match self {
+            Path::Cluster => "cluster port",
+            Path::Leader => "leader",
+            Path::Follower => "follower",
+            Path::Shards => "shards",
+        }
+    }
+
+    /// The name in a filter.
+    fn name(self) -> &'static str {
+        self.title().trim_end_matches(" port")
+    }
+
+    fn start(self) -> Server {
+        match self {
+            Path::Cluster => servers::quoris(Durability::Memory),
+            Path::Leader => servers::quoris_gateway(Durability::Memory),
+            Path::Follower => servers::quoris_follower(Durability::Memory),
+            Path::Shards => servers::quoris_sharded(Durability::Memory),
+        }
+    }
+}
+
+/// Runs the cases, paths and sizes that `filter` selects. Prints all rows, and reports the slowest.
 pub fn run(options: BenchOptions, filter: &str) -> Result<()> {
+    let (case_filter, variants) = filter::split(filter);
+    let path_names = Path::ALL.map(Path::name);
+    let variants: Vec<&str> = variants.split_terminator(',').collect();
+    let is_known = |name: &&str| path_names.contains(name) || SIZE_NAMES.contains(name);
+    ensure!(variants.iter().all(is_known), "only {path_names:?} and {SIZE_NAMES:?} can follow @");
+    let is_selected = |name: &str, alternatives: &[&str]| {
+        variants.contains(&name) || !alternatives.iter().any(|other| variants.contains(other))
+    };
+    let mut cases = Case::all()?;
+    cases.retain(|case| filter::selects(case_filter, case.requests));
+    ensure!(!cases.is_empty(), "{case_filter} selects no case");
+
+    let paths = Path::ALL.into_iter().filter(|path| is_selected(path.name(), &path_names));
+    let quoris: Vec<(Path, Server)> = paths.map(|path| (path, path.start())).collect();
+    let redis = servers::redis(Durability::Memory)?;
     servers::pin_load();
-    let mut quoris = Client::connect(servers::quoris(Durability::Memory))?;
-    let mut redis = Client::connect(servers::redis(Durability::Memory)?)?;
-    let sizes = [
-        Size::generate(&mut redis, 10, 16, 2)?,
-        Size::generate(&mut redis, 100_000, 4 << 20, 120)?,
-    ];
-    let lines = include_str!("commands.txt").lines();
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let (mut rows, mut has_run) = (Vec::new(), false);
-    for line in lines.filter(|line| filter.split(',').any(|part| line.contains(part))) {
-        let case = Case::parse(line)?;
-        for size in &sizes[..if case.is_small_only { 1 } else { 2 }] {
-            let row = compare([&mut quoris, &mut redis], &case, size, options).context(line)?;
-            println!("{}", row.text);
-            has_run = true;
-            rows.extend(row.ratio.map(|ratio| (ratio, row.text)));
+    let mut sizes = Vec::new();
+    if is_selected("small", &SIZE_NAMES) {
+        sizes.push(Size::generate(&mut Connection::open(redis.address)?, 10, 16, 2)?);
+    }
+    if is_selected("large", &SIZE_NAMES) {
+        sizes.push(Size::generate(&mut Connection::open(redis.address)?, 100_000, 4 << 20, 120)?);
+    }
+    let titles: Vec<&str> = quoris.iter().map(|(path, _)| path.title()).collect();
+    println!("{}", command_table::header(&titles));
+    let (mut rows, mut failures) = (Vec::new(), 0);
+    for case in &cases {
+        for size in sizes.iter().filter(|size| !(size.is_large() && case.has(Flag::Small))) {
+            // The suite takes long, so the other cases continue after a failure.
+            match compare(&quoris, &redis, case, size, options) {
+                Ok(row) => {
+                    println!("{}", row.format());
+                    rows.push(row);
+                }
+                Err(error) => {
+                    eprintln!("{} failed: {error:#}", case.requests);
+                    failures += 1;
+                }
+            }
         }
     }
     servers::unpin_load();
-    ensure!(has_run, "no case contains {filter}");
-    // Redis may lack all of the selected commands.
-    if rows.is_empty() {
-        return Ok(());
-    }
-    rows.sort_by(|a, b| b.0.total_cmp(&a.0));
-    report!(
-        "\n### The slowest of {} cases; the median ratio is {:.2}×\n",
-        rows.len(),
-        rows[rows.len() / 2].0
-    );
-    report!("| case | values | CPU/req Quoris | CPU/req Redis | ratio |\n|---|---|---|---|---|");
-    rows.iter().take(SLOWEST_COUNT).for_each(|(_, text)| report!("{text}"));
+    command_table::summarize(&titles, &rows);
+    ensure!(failures == 0, "{failures} cases have failed");
     Ok(())
 }
 
-struct Row {
-    /// `None` if Redis lacks the command.
-    ratio: Option<f64>,
-    text: String,
-}
-
+/// Runs a case on all paths and on Redis, in alternating rounds.
 fn compare(
-    [quoris, redis]: [&mut Client; 2],
+    quoris: &[(Path, Server)],
+    redis: &Server,
     case: &Case,
     size: &Size,
     options: BenchOptions,
 ) -> Result<Row> {
-    let mut clients = vec![quoris];
-    if redis.supports(case)? {
-        clients.push(redis);
-    }
-    let is_single = case.runs_once && (size.is_large() || case.needs_keys);
-    // The first request can be much slower than the others, so the count is found in steps.
-    let mut count = 1;
-    for _ in 0..if is_single { 0 } else { 3 } {
-        let mut slowest = Duration::ZERO;
-        for client in &mut clients {
-            slowest = slowest.max(client.round(case, size, count)?);
-        }
-        let fitting = ROUND_CPU_TIME.div_duration_f64(slowest) * count as f64;
-        count = (fitting as usize).clamp(1, REQUESTS_MAX);
-        if [1, REQUESTS_MAX].contains(&count) {
-            break;
-        }
-    }
-    let mut times = vec![Vec::new(); clients.len()];
-    for _ in 0..options.rounds {
-        for (client, times) in clients.iter_mut().zip(&mut times) {
-            times.push(client.round(case, size, count)?.as_secs_f64() * 1e6 / count as f64);
-        }
-    }
-    let micros: Vec<f64> = times.into_iter().map(median).collect();
-    let ratio = micros.get(1).map(|redis| micros[0] / redis);
-    let peer = ratio.map_or("|".into(), |ratio| format!("{:.2} µs | **{ratio:.2}×**", micros[1]));
-    let size = if size.is_large() { "large" } else { "small" };
-    let text = format!("| `{}` | {size} | {:.2} µs | {peer} |", case.requests, micros[0]);
-    Ok(Row { ratio, text })
-}
-
-/// A line of `commands.txt`.
-#[derive(Default)]
-struct Case {
-    requests: &'static str,
-    preparation: Option<&'static str>,
-    is_small_only: bool,
-    runs_once: bool,
-    needs_keys: bool,
-}
-
-impl Case {
-    fn parse(line: &'static str) -> Result<Case> {
-        let mut parts = line.split(" | ");
-        let mut case = Case { requests: parts.next().unwrap_or_default(), ..Case::default() };
-        for option in parts {
-            match option.split_once(' ').unwrap_or((option, "")) {
-                ("small", "") => case.is_small_only = true,
-                ("once", "") => case.runs_once = true,
-                ("keys", "") => case.needs_keys = true,
-                ("after", request) => case.preparation = Some(request),
-                _ => bail!("unknown option in {line}"),
-            }
-        }
-        Ok(case)
-    }
-}
-
-/// Splits a request at spaces, except between double quotes.
-fn words(request: &str) -> impl Iterator<Item = &str> {
-    let is_quoted = [false, true].into_iter().cycle();
-    let parts = request.split('"').zip(is_quoted);
-    let words = parts.flat_map(|(part, is_quoted)| part.split(move |c| c == ' ' && !is_quoted));
-    words.filter(|word| !word.is_empty())
-}
-
-/// Encoded requests.
-#[derive(Default)]
-struct Pipeline {
-    bytes: Vec<u8>,
-    len: usize,
-}
-
-impl Pipeline {
-    fn push(&mut self, args: &[impl AsRef<[u8]>]) {
-        quoris_resp::encode_command(&mut self.bytes, args.iter().map(AsRef::as_ref));
-        self.len += 1;
-    }
-}
-
-/// The fixtures and arguments of one size.
-struct Size {
-    elements: usize,
-    /// The `DUMP` payload of each fixture.
-    fixtures: BTreeMap<String, Vec<u8>>,
-    /// The value of each placeholder that is a whole argument.
-    arguments: BTreeMap<&'static str, Vec<u8>>,
-}
-
-impl Size {
-    /// Creates the fixtures in Redis. The JSON document is an array of `objects`.
-    fn generate(
-        redis: &mut Client,
-        elements: usize,
-        value_bytes: usize,
-        objects: usize,
-    ) -> Result<Size> {
-        let mut rng = fastrand::Rng::with_seed(1);
-        let value: String = (0..value_bytes).map(|_| rng.alphanumeric()).collect();
-        redis.reset()?;
-        let script = include_str!("commands.lua");
-        let names =
-            redis.connection.query(&["EVAL", script, "0", &elements.to_string(), &value])?;
-        let mut fixtures = BTreeMap::new();
-        for name in names.as_slice().with_context(|| format!("{names:?}"))? {
-            let name = name.as_str().context("a key is a string")?;
-            fixtures.insert(name.to_owned(), redis.query_bytes(&["DUMP", name])?);
-        }
-        let object = |id| {
-            serde_json::json!({"id": id, "name": format!("customer {id}"), "active": true,
-                "balance": id as f64 * 1.25, "tags": ["first", "second"], "note": "a\nb"})
+    let has_baseline = case.is_supported_by(&mut Connection::open(redis.address)?)?;
+    let mut baseline = has_baseline.then(|| Clients::connect(redis, case, size)).transpose()?;
+    let count_max = baseline.as_mut().map_or(Ok(INSTANCES_MAX), Clients::find_count)?;
+    let mut columns = Vec::new();
+    for (path, server) in quoris {
+        let is_refused = *path == Path::Shards && case.has(Flag::OneShard);
+        let start = || {
+            let mut clients = Clients::connect(server, case, size)?;
+            let count = clients.find_count().context(path.title())?.min(count_max);
+            anyhow::Ok(Column { path: *path, clients, count, rounds: Vec::new() })
         };
-        let json = serde_json::to_vec(&(0..objects).map(object).collect::<Vec<_>>())?;
-        let arguments = BTreeMap::from([
-            ("<value>", value.into_bytes()),
-            ("<json>", json),
-            ("<payload>", fixtures["hash"].clone()),
-            ("<library>", LIBRARY.into()),
-            ("<functions>", redis.query_bytes(&["FUNCTION", "DUMP"])?),
-        ]);
-        Ok(Size { elements, fixtures, arguments })
+        columns.push((!is_refused).then(start).transpose()?);
     }
-
-    /// Whether all requests use the same keys.
-    fn is_large(&self) -> bool {
-        self.elements > REQUESTS_MAX
-    }
-
-    fn key(&self, name: &str, request: usize) -> String {
-        format!("{name}:{{{}}}", if self.is_large() { 0 } else { request })
-    }
-
-    /// Returns `count` instances of `requests`.
-    fn expand(&self, requests: &str, count: usize) -> Pipeline {
-        let mut pipeline = Pipeline::default();
-        for number in 0..count {
-            // The factor is coprime to the modulus, and the last element is never chosen.
-            let element = (1 + (number * 47 + 4) % (self.elements - 1)).to_string();
-            let argument = |word: &str| match (self.arguments.get(word), word.strip_suffix('#')) {
-                (Some(argument), _) => argument.clone(),
-                (None, Some(name)) => self.key(name, number).into(),
-                (None, None) => {
-                    let word = word.replace("<size>", &self.elements.to_string());
-                    word.replace("<n>", &element).into()
-                }
-            };
-            for request in requests.split(" ; ") {
-                pipeline.push(&words(request).map(argument).collect::<Vec<_>>());
+    for _ in 0..options.rounds {
+        let mut baseline_rounds = BTreeMap::new();
+        for column in columns.iter_mut().flatten() {
+            if let Some(baseline) = &mut baseline
+                && let Entry::Vacant(entry) = baseline_rounds.entry(column.count)
+            {
+                entry.insert(baseline.round(column.count)?);
             }
+            column.add_round(baseline_rounds.get(&column.count)).context(column.path.title())?;
         }
-        pipeline
+    }
+    let cells = columns.iter().map(|column| column.as_ref().map(Column::medians)).collect();
+    let has_one_key = case.key_names().len() == 1;
+    Ok(Row { requests: case.requests, is_large: size.is_large(), has_one_key, cells })
+}
+
+/// The rounds of a case on one path.
+struct Column<'a> {
+    path: Path,
+    clients: Clients<'a>,
+    /// The instances per round. It affects their cost, so Redis runs the same number.
+    count: usize,
+    rounds: Vec<Cell>,
+}
+
+impl Column<'_> {
+    fn add_round(&mut self, baseline: Option<&Round>) -> Result<()> {
+        let round = self.clients.round(self.count)?;
+        // A timeout or a missing key is not an error, but is cheaper than the intended reply.
+        let nulls = round.null_replies;
+        let expected = baseline.map_or(nulls, |baseline| baseline.null_replies);
+        ensure!(nulls == expected, "{nulls} replies are null, but {expected} of Redis");
+        ensure!(
+            self.path != Path::Follower || self.clients.server.is_follower(),
+            "the gateway has become the leader"
+        );
+        let micros = |round: &Round| round.cpu_time.as_secs_f64() * 1e6 / self.count as f64;
+        self.rounds.push(Cell { quoris_us: micros(&round), redis_us: baseline.map(micros) });
+        Ok(())
     }
 
-    /// Returns the requests that create the keys for `count` instances of a case.
-    fn load(&self, case: &Case, count: usize) -> Pipeline {
-        let mut pipeline = Pipeline::default();
-        for (name, payload) in &self.fixtures {
-            if words(case.requests).any(|word| word.strip_suffix('#') == Some(name)) {
-                for number in 0..if self.is_large() { 1 } else { count } {
-                    pipeline.push(&[b"RESTORE", self.key(name, number).as_bytes(), b"0", payload]);
-                }
-            }
-        }
-        for number in 0..if case.needs_keys { self.elements } else { 0 } {
-            pipeline.push(&["SET", &format!("key:{number}"), "value"]);
-        }
-        pipeline
+    fn medians(&self) -> Cell {
+        let redis: Option<Vec<f64>> = self.rounds.iter().map(|round| round.redis_us).collect();
+        let quoris_us = median(self.rounds.iter().map(|round| round.quoris_us).collect());
+        Cell { quoris_us, redis_us: redis.map(median) }
     }
 }
 
-struct Client {
-    connection: BlockingConnection<TcpStream>,
-    server: Server,
+/// The clients that run a case on one server.
+struct Clients<'a> {
+    server: &'a Server,
+    case: &'a Case,
+    size: &'a Size,
+    connections: Vec<Connection>,
 }
 
-impl Client {
-    fn connect(server: Server) -> Result<Client> {
-        let stream = TcpStream::connect(server.address)?;
-        stream.set_nodelay(true)?;
-        Ok(Client { connection: BlockingConnection::new(stream, NO_LIMIT), server })
+struct Round {
+    cpu_time: Duration,
+    null_replies: usize,
+}
+
+impl<'a> Clients<'a> {
+    fn connect(server: &'a Server, case: &'a Case, size: &'a Size) -> Result<Self> {
+        let shares_state = size.is_large() || case.key_names().is_empty();
+        let count = if case.is_sequence() && shares_state { 1 } else { CLIENTS };
+        let connections = (0..count).map(|_| Connection::open(server.address));
+        Ok(Clients { server, case, size, connections: connections.collect::<Result<_>>()? })
     }
 
-    fn query_bytes(&mut self, request: &[&str]) -> Result<Vec<u8>> {
-        let reply = self.connection.query(request)?;
-        Ok(reply.as_bytes().with_context(|| format!("{request:?}: {reply:?}"))?.to_vec())
-    }
-
-    /// Whether the server has the first command or subcommand of a case.
-    fn supports(&mut self, case: &Case) -> Result<bool> {
-        let name: Vec<&str> = words(case.requests).take(2).collect();
-        let info = self.connection.query(&["COMMAND", "INFO", name[0], &name.join("|")])?;
-        let Some([command, subcommand]) = info.as_slice() else { bail!("COMMAND INFO: {info:?}") };
-        let subcommands = command.as_slice().and_then(<[Reply]>::last).and_then(Reply::as_slice);
-        Ok(subcommands.is_some_and(|it| it.is_empty() || !subcommand.is_null()))
-    }
-
-    /// Undoes the effects of all cases.
-    fn reset(&mut self) -> Result<()> {
-        let mut pipeline = Pipeline::default();
-        pipeline.push(&["FLUSHALL", "SYNC"]);
-        pipeline.push(&["CONFIG", "SET", "maxmemory-policy", "noeviction"]);
-        pipeline.push(&["FUNCTION", "LOAD", "REPLACE", LIBRARY]);
-        self.send(&pipeline)
-    }
-
-    /// Returns the CPU time of `count` instances of a case.
-    fn round(&mut self, case: &Case, size: &Size, count: usize) -> Result<Duration> {
-        self.reset()?;
-        self.send(&size.load(case, count))?;
-        if let Some(preparation) = case.preparation {
-            self.send(&size.expand(preparation, count))?;
+    /// Returns the number of instances that fit into a round.
+    fn find_count(&mut self) -> Result<usize> {
+        let mut count = 1;
+        if self.case.has(Flag::Once) && (self.size.is_large() || self.case.has(Flag::Keys)) {
+            return Ok(count);
         }
-        let requests = size.expand(case.requests, count);
-        let before = self.cpu_time_when_idle();
-        self.send(&requests)?;
-        Ok(self.cpu_time_when_idle().saturating_sub(before))
-    }
-
-    /// Sends a pipeline while it receives the replies. Fails on an error reply.
-    fn send(&mut self, pipeline: &Pipeline) -> Result<()> {
-        let mut stream = self.connection.stream().try_clone()?;
-        thread::scope(|scope| {
-            let writer =
-                scope.spawn(move || std::io::Write::write_all(&mut stream, &pipeline.bytes));
-            let mut error = None;
-            for _ in 0..pipeline.len {
-                let reply = self.connection.receive_raw()?;
-                if reply[0] == b'-' {
-                    error = Some(String::from_utf8_lossy(reply).into_owned());
-                }
-            }
-            writer.join().expect("the writer does not panic")?;
-            error.map_or(Ok(()), |error| bail!("{} replied {error}", self.server.address))
-        })
-    }
-
-    fn cpu_time_when_idle(&self) -> Duration {
-        // The kernel updates the time of a running thread only at its timer ticks.
-        loop {
-            thread::sleep(Duration::from_micros(500));
-            if !self.server.is_running() {
-                return self.server.cpu_time();
+        // The first request can be much slower than the others, so the count is found in steps.
+        while count < INSTANCES_MAX {
+            let cpu_time = self.round(count)?.cpu_time;
+            let fitting = ROUND_CPU_TIME_MAX.div_duration_f64(cpu_time) * count as f64;
+            match COUNTS.into_iter().find(|larger| *larger > count && *larger as f64 <= fitting) {
+                Some(larger) => count = larger,
+                None => break,
             }
         }
+        Ok(count)
     }
+
+    fn round(&mut self, count: usize) -> Result<Round> {
+        let (case, size) = (self.case, self.size);
+        size.prepare(&mut self.connections[0], case, count).context("loading the keys")?;
+        let expand = |first| size.expand(case.requests, first..count.min(first + PIPELINE_DEPTH));
+        let pipelines: Vec<Pipeline> = (0..count).step_by(PIPELINE_DEPTH).map(expand).collect();
+        let client_count = self.connections.len().min(pipelines.len());
+        let before = self.server.total_cpu_time_when_idle();
+        let null_replies = deal(&mut self.connections[..client_count], &pipelines)?;
+        let cpu_time = self.server.total_cpu_time_when_idle().saturating_sub(before);
+        Ok(Round { cpu_time, null_replies })
+    }
+}
+
+/// Sends the pipelines through all clients concurrently, and returns the number of null replies.
+fn deal(clients: &mut [Connection], pipelines: &[Pipeline]) -> Result<usize> {
+    let (step, start) = (clients.len(), &Barrier::new(clients.len()));
+    let send_share = move |first: usize, client: &mut Connection| -> Result<usize> {
+        let mut null_replies = 0;
+        start.wait();
+        for pipeline in pipelines[first..].iter().step_by(step) {
+            client.exchange(pipeline, |reply| {
+                null_replies += usize::from(matches!(reply, b"$-1\r\n" | b"*-1\r\n"));
+                Ok(())
+            })?;
+        }
+        Ok(null_replies)
+    };
+    thread::scope(|scope| {
+        let shares = clients.iter_mut().enumerate();
+        let threads: Vec<_> =
+            shares.map(|(first, client)| scope.spawn(move || send_share(first, client))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a client does not panic")).sum()
+    })
 }

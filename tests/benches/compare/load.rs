@@ -15,6 +15,8 @@ use mio::{Events, Interest, Poll, Token};
 use quoris_client::{BlockingConnection, NO_LIMIT};
 use quoris_resp::Reply;
 
+use crate::requests::{PaddedNumber, request};
+
 /// Which command a case sends.
 #[derive(Clone, Copy, Debug)]
 pub enum RequestKind {
@@ -93,6 +95,8 @@ struct Connection {
     sent: usize,
     /// Lines of replies still to come for the pipeline in flight.
     remaining_lines: usize,
+    /// Whether the next byte of the replies starts a line.
+    is_at_line_start: bool,
     sent_at: Instant,
 }
 
@@ -124,11 +128,25 @@ pub fn fill(
 
 /// Sends one request of a case and returns the reply.
 pub fn probe(address: SocketAddr, case: &Case) -> Result<Reply> {
+    Ok(send_one(address, |out| (case.encode)(out, 0))?.receive()?)
+}
+
+/// Sends one request of `load` and returns the encoded reply.
+pub fn sample_reply(address: SocketAddr, load: &Load) -> Result<String> {
+    let value = vec![b'x'; load.value_bytes];
+    let mut connection = send_one(address, |out| encode(out, load.kind, 0, &value))?;
+    Ok(str::from_utf8(connection.receive_raw()?)?.to_owned())
+}
+
+fn send_one(
+    address: SocketAddr,
+    encode: impl FnOnce(&mut Vec<u8>),
+) -> Result<BlockingConnection<std::net::TcpStream>> {
     let mut connection = BlockingConnection::new(std::net::TcpStream::connect(address)?, NO_LIMIT);
     let mut out = Vec::new();
-    (case.encode)(&mut out, 0);
+    encode(&mut out);
     connection.send_raw(&out)?;
-    Ok(connection.receive()?)
+    Ok(connection)
 }
 
 /// Runs `load` for one round, after a warm-up of a fifth of its length.
@@ -153,6 +171,7 @@ pub fn run_spread(addresses: &[SocketAddr], load: &Load, round: Duration) -> Res
             out: Vec::new(),
             sent: 0,
             remaining_lines: 0,
+            is_at_line_start: true,
             sent_at: now,
         });
     }
@@ -232,7 +251,8 @@ impl Generator {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(completed),
                 Err(error) => return Err(error.into()),
             };
-            fail_on_error_reply(&self.buffer[..read])?;
+            fail_on_error_reply(&self.buffer[..read], connection.is_at_line_start)?;
+            connection.is_at_line_start = self.buffer[read - 1] == b'\n';
             let breaks = self.buffer[..read].iter().map(|byte| usize::from(*byte == b'\n'));
             let lines = breaks.sum();
             connection.remaining_lines = connection
@@ -271,9 +291,15 @@ impl Generator {
     }
 }
 
-fn fail_on_error_reply(reply: &[u8]) -> Result<()> {
-    if reply[0] == b'-' {
-        bail!("the server replied {}", String::from_utf8_lossy(&reply[..reply.len().min(200)]));
+/// Fails if a line starts with a minus sign, which no value of a case does.
+fn fail_on_error_reply(replies: &[u8], starts_line: bool) -> Result<()> {
+    // This search is much faster than splitting, and for most cases finds nothing.
+    if !replies.contains(&b'-') {
+        return Ok(());
+    }
+    let mut lines = replies.split(|byte| *byte == b'\n').skip(usize::from(!starts_line));
+    if let Some(error) = lines.find(|line| line.starts_with(b"-")) {
+        bail!("the server replied {}", String::from_utf8_lossy(error));
     }
     Ok(())
 }
@@ -289,17 +315,15 @@ fn flush(connection: &mut Connection) -> Result<()> {
     Ok(())
 }
 
-fn encode(out: &mut Vec<u8>, kind: RequestKind, key: u64, value: &[u8]) {
-    let _ = match kind {
-        RequestKind::Custom(case) => {
-            (case.encode)(out, key);
-            Ok(())
-        }
-        RequestKind::Get => write!(out, "*2\r\n$3\r\nGET\r\n$16\r\nkey:{key:012}\r\n"),
-        RequestKind::Set => {
-            let _ = write!(out, "*3\r\n$3\r\nSET\r\n$16\r\nkey:{key:012}\r\n${}\r\n", value.len());
-            out.extend_from_slice(value);
-            write!(out, "\r\n")
-        }
-    };
+/// Returns the name of a key that [`populate`] stores.
+pub fn key(number: u64) -> PaddedNumber {
+    PaddedNumber { prefix: "key:", number, min_digits: 12, suffix: "" }
+}
+
+fn encode(out: &mut Vec<u8>, kind: RequestKind, number: u64, value: &[u8]) {
+    match kind {
+        RequestKind::Custom(case) => (case.encode)(out, number),
+        RequestKind::Get => request!(out, "GET", key(number)),
+        RequestKind::Set => request!(out, "SET", key(number), value),
+    }
 }

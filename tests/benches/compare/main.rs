@@ -1,4 +1,5 @@
-//! Benchmarks Quoris against Redis, and its throughput also against Valkey, on the same machine.
+//! Benchmarks Quoris against Redis on the same machine, and its throughput and memory also against
+//! Valkey.
 //!
 //! Results are ratios: the two servers run in alternating rounds of a few seconds, so that
 //! background noise affects both. Throughput is the median over the rounds. Server CPU time per
@@ -10,24 +11,28 @@
 //! make bench BENCH='memory --quick' one suite, with short rounds
 //! ```
 //!
-//! Without `--quick`, each suite replaces its part of the manual's performance page.
+//! Without `--quick` or a filter, each suite replaces its part of the manual's performance page. A
+//! filter follows a colon: `PF,BIT` selects the cases that contain `PF` or `BIT`, and `=GET` those
+//! whose first word is `GET`.
 //!
 //! Suites:
 //!
 //! - `throughput`: one and three nodes against Redis and Valkey, with each kind of persistence.
-//!   `throughput:single-none` only prints one table.
-//! - `commands`: the CPU time of every command on one node. `commands:PF,BIT` only prints the cases
-//!   that contain `PF` or `BIT`.
+//!   `throughput:single-none` prints one table, and `throughput:single-none@P64` two of its rows.
+//! - `commands`: the CPU time of every command through the `cluster` port, and the standalone port of
+//!   a `leader`, a `follower` and three `shards`. These names, `small` and `large` can follow a
+//!   filter, as in `commands:=GET,=SET@leader,shards,small`.
 //! - `capacity`: the CPU time of the busiest thread, with clients spread over three gateways
 //! - `spread`: the same with several nodes per process, for each `standalone-spread`
 //! - `collections`: collection commands on one node
 //! - `messages`: scripts, transactions, pub/sub and blocking commands on one node
 //! - `scripts`: expensive scripts on one node, and a job queue on three
 //! - `idle`: memory used by 10,000 connections
-//! - `standalone`: the standalone port, against the cluster port and against twemproxy
+//! - `standalone`: the standalone port, against the cluster port and against twemproxy.
+//!   `standalone:distant` only counts the round trips of a long pipeline.
 //! - `transactions`: requests across three shards, against colocated keys
 //! - `zones`: latency against throughput with 1 ms between nodes, against `WAIT` and `WAITAOF`
-//! - `memory`: bytes per key and per element
+//! - `memory`: bytes per key for each type, number of elements and element size, as in `memory:=hash`
 //! - `json`: memory per document, updates of a large one, and log entries of a bulk load
 //! - `search`: indexes of text and of vectors; needs `wordnet-base`, and downloads a model
 //! - `corpus[:scale]`: search on many long documents and vectors, against tantivy and faiss
@@ -35,6 +40,7 @@
 //! - `snapshots`: client latency during a snapshot
 //! - `catch-up`: client latency while a follower catches up
 //! - `migration`: slot migration
+//! - `transfer`: `import`, `backup`, `restore` and `export` of `small` and of `large` keys
 //! - `failover`: 20 leader kills
 //! - `features`: TLS, a restricted ACL user, a Redis replica
 //! - `sustained`: large values, for long enough to include snapshots
@@ -46,21 +52,28 @@ mod blocking_latency;
 mod capacity;
 mod catch_up;
 mod collections;
+mod command_cases;
+mod command_table;
 mod commands;
 mod corpus;
+mod data_set;
 mod delay;
+mod distant;
 mod eviction;
 mod failover;
 mod fan_out;
 mod features;
+mod filter;
 mod hit_rate;
 mod idle;
+mod idle_server;
 mod json;
 mod load;
 mod memory;
 mod messages;
 mod migration;
 mod page;
+mod pipeline;
 mod plot;
 mod requests;
 mod scale;
@@ -75,6 +88,7 @@ mod table;
 mod throughput;
 mod traces;
 mod transactions;
+mod transfer;
 mod zones;
 
 use std::panic::catch_unwind;
@@ -93,9 +107,15 @@ pub struct BenchOptions {
 }
 
 fn main() -> Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    if let [flag, address, reply] = &arguments[..]
+        && flag == idle_server::FLAG
+    {
+        return idle_server::serve(address.parse()?, reply.as_bytes());
+    }
     let mut suites = Vec::new();
     let mut options = BenchOptions { rounds: 5, round_ms: 1000, quick: false };
-    for argument in std::env::args().skip(1) {
+    for argument in arguments {
         match argument.as_str() {
             "--quick" => options = BenchOptions { rounds: 3, round_ms: 700, quick: true },
             // Cargo passes this flag to every benchmark.
@@ -108,7 +128,7 @@ fn main() -> Result<()> {
     if is_complete {
         let all = "throughput commands capacity spread collections messages scripts idle standalone zones \
                    memory json search corpus eviction snapshots catch-up migration failover features sustained \
-                   transactions idle-cluster scale";
+                   transactions transfer idle-cluster scale";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
     let run = page::describe_run()?;
@@ -145,10 +165,10 @@ fn run_suite(suite: &str, options: BenchOptions) -> Result<()> {
         "messages" => messages::run(options),
         "scripts" => scripts::run(options),
         "idle" => idle::run(),
-        "standalone" => standalone::run(options),
+        "standalone" => standalone::run(options, filter),
         "transactions" => transactions::run(options),
         "zones" => zones::run(options),
-        "memory" => memory::run(options),
+        "memory" => memory::run(options, filter),
         "json" => json::run(options),
         "search" => search::run(options),
         "corpus" => corpus::run(options, filter),
@@ -156,6 +176,7 @@ fn run_suite(suite: &str, options: BenchOptions) -> Result<()> {
         "snapshots" => snapshots::run(options),
         "catch-up" => catch_up::run(options),
         "migration" => migration::run(options),
+        "transfer" => transfer::run(options, filter),
         "failover" => failover::run(options),
         "features" => features::run(options),
         "scale" => scale::run(),

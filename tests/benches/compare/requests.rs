@@ -28,6 +28,12 @@ impl Argument for &str {
     }
 }
 
+impl Argument for &[u8] {
+    fn append_to(&self, out: &mut Vec<u8>) {
+        append_bulk(out, self);
+    }
+}
+
 impl Argument for u64 {
     fn append_to(&self, out: &mut Vec<u8>) {
         let mut digits = [0; 20];

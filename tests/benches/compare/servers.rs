@@ -1,13 +1,14 @@
 //! Starts the servers under test and reads their CPU and memory usage.
 
 use std::ffi::OsString;
-use std::fs;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Context, Result};
-use quoris_tests::client::{query, text};
+use quoris_tests::client::{info, query, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::{Redis, start_cluster};
@@ -16,7 +17,7 @@ use quoris_tests::prerequisite::Product;
 use quoris_tests::wait;
 use tempfile::TempDir;
 
-use crate::delay;
+use crate::{delay, idle_server};
 
 /// The persistence mode of a benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +36,7 @@ pub struct Server {
     pub address: SocketAddr,
     /// The process that listens on `address`.
     pub pid: u32,
-    _nodes: Vec<Node>,
+    nodes: Vec<Node>,
     processes: Vec<Child>,
     _dirs: Vec<TempDir>,
 }
@@ -52,19 +53,26 @@ impl Drop for Server {
 impl Server {
     fn from_nodes(nodes: Vec<Node>) -> Server {
         let (address, pid) = (nodes[0].address(), nodes[0].pid().expect("the node is running"));
-        Server { address, pid, _nodes: nodes, processes: Vec::new(), _dirs: Vec::new() }
+        Server { address, pid, nodes, processes: Vec::new(), _dirs: Vec::new() }
+    }
+
+    /// The nodes behind the standalone port of the first one.
+    fn from_gateways(nodes: Vec<Node>) -> Server {
+        let mut server = Server::from_nodes(nodes);
+        server.address = server.nodes[0].standalone_address();
+        server
     }
 
     /// One endpoint of a node that the caller keeps running.
     pub fn endpoint_of(node: &Node, address: SocketAddr) -> Server {
         let pid = node.pid().expect("the node is running");
-        Server { address, pid, _nodes: Vec::new(), processes: Vec::new(), _dirs: Vec::new() }
+        Server { address, pid, nodes: Vec::new(), processes: Vec::new(), _dirs: Vec::new() }
     }
 
-    fn from_redis(port: u16, processes: Vec<Child>, dirs: Vec<TempDir>) -> Server {
+    fn from_processes(port: u16, processes: Vec<Child>, dirs: Vec<TempDir>) -> Server {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let pid = processes[0].id();
-        Server { address, pid, _nodes: Vec::new(), processes, _dirs: dirs }
+        Server { address, pid, nodes: Vec::new(), processes, _dirs: dirs }
     }
 
     /// CPU time that the process behind `address` has used so far, all threads.
@@ -72,10 +80,23 @@ impl Server {
         cpu_time_of(self.pid)
     }
 
-    /// Whether a thread of the process behind `address` is running or waits for a core.
-    pub fn is_running(&self) -> bool {
-        // The state follows the parenthesized name.
-        thread_files(self.pid, "stat").any(|(_, stat)| stat.contains(") R "))
+    /// Waits until no process of the server has work left, and returns the CPU time of them all.
+    pub fn total_cpu_time_when_idle(&self) -> Duration {
+        let nodes = self.nodes.iter().filter_map(Node::pid);
+        let pids: Vec<u32> = nodes.chain(self.processes.iter().map(Child::id)).collect();
+        pids.iter().copied().for_each(wait_until_idle);
+        if pids.len() > 1 {
+            // Followers get their last entries and the commit index after pauses of a millisecond.
+            thread::sleep(Duration::from_millis(3));
+            pids.iter().copied().for_each(wait_until_idle);
+        }
+        pids.into_iter().map(cpu_time_of).sum()
+    }
+
+    /// Whether the node behind `address` is a follower.
+    pub fn is_follower(&self) -> bool {
+        let role = |node: &Node| info::<String>(node.address(), "role");
+        self.nodes.first().and_then(role).is_some_and(|role| role == "slave")
     }
 
     /// Resident memory of the process behind `address`, in bytes.
@@ -107,8 +128,18 @@ fn peer_standalone(product: Product, durability: Durability, pinned: bool) -> Re
     let port = free_port();
     let path = dir.path().to_str().context("path")?;
     let process = peer_process((product, durability), port, path, None, pinned)?;
-    let server = Server::from_redis(port, vec![process], vec![dir]);
+    let server = Server::from_processes(port, vec![process], vec![dir]);
     wait::until("redis-server replies", || query(server.address, "PING").ok());
+    Ok(server)
+}
+
+/// The idle server, pinned to the first core. It answers every request with `reply`.
+pub fn idle(reply: &str) -> Result<Server> {
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let mut command = pinned_command(&std::env::current_exe()?);
+    let process = command.args([idle_server::FLAG, &address.to_string(), reply]).spawn()?;
+    let server = Server::from_processes(address.port(), vec![process], Vec::new());
+    wait::until("the idle server replies", || query(server.address, "PING").ok());
     Ok(server)
 }
 
@@ -121,7 +152,7 @@ pub fn twemproxy(backend: &Server) -> Result<Server> {
     let mut command = Command::new("nutcracker");
     command.arg("--conf-file").arg(path).args(["--stats-addr", "127.0.0.1", "--stats-port"]);
     let process = command.arg(free_port().to_string()).stderr(Stdio::null()).spawn();
-    let server = Server::from_redis(port, vec![process.context("nutcracker")?], vec![dir]);
+    let server = Server::from_processes(port, vec![process.context("nutcracker")?], vec![dir]);
     wait::until("twemproxy replies", || query(server.address, "PING").ok());
     Ok(server)
 }
@@ -153,7 +184,7 @@ pub fn peer_in_zones(
         ports.push(port);
         dirs.push(dir);
     }
-    let server = Server::from_redis(ports[0], processes, dirs);
+    let server = Server::from_processes(ports[0], processes, dirs);
     wait::until("both replicas are online", || {
         let info = text(&query(server.address, "INFO replication").ok()?);
         (info.matches("state=online").count() == 2).then_some(())
@@ -168,11 +199,8 @@ fn peer_process(
     master_port: Option<u16>,
     pinned: bool,
 ) -> Result<Child> {
-    let launcher: &[&str] = if pinned { PIN_LAUNCHER } else { &[] };
-    let args = launcher.iter().map(OsString::from).chain([product.program().into()]);
-    let args: Vec<OsString> = args.collect();
-    let mut command = Command::new(&args[0]);
-    command.args(&args[1..]);
+    let program = product.program();
+    let mut command = if pinned { pinned_command(&program) } else { Command::new(program) };
     command.args(["--port", &port.to_string(), "--dir", dir, "--save", "", "--daemonize", "no"]);
     command.args(["--bind", "127.0.0.1", "--repl-diskless-sync-delay", "0"]);
     match durability {
@@ -191,6 +219,30 @@ pub fn quoris(durability: Durability) -> Server {
     Server::from_nodes(vec![Node::start_with_launcher(PIN_LAUNCHER, &quoris_arguments(durability))])
 }
 
+/// Like [`quoris`]; requests go to the standalone port.
+pub fn quoris_gateway(durability: Durability) -> Server {
+    let mut node = Node::prepare(PIN_LAUNCHER, &quoris_arguments(durability));
+    node.enable_standalone_port();
+    node.restart();
+    Server::from_gateways(vec![node])
+}
+
+/// A shard of three Quoris nodes; requests go to the standalone port of a follower.
+pub fn quoris_follower(durability: Durability) -> Server {
+    let cluster = Cluster::start_gateways(3, &stable_leader_arguments(durability));
+    let follower = cluster.followers_of("key")[0];
+    let mut nodes = cluster.nodes;
+    nodes.swap(0, follower);
+    Server::from_gateways(nodes)
+}
+
+/// Three shards of one Quoris node each; requests go to the standalone port of the first.
+pub fn quoris_sharded(durability: Durability) -> Server {
+    let arguments = stable_leader_arguments(durability);
+    let nodes = (0..3).map(|_| Node::start_gateway(&arguments)).collect();
+    Server::from_gateways(Cluster::bootstrap(3, nodes).nodes)
+}
+
 /// One Quoris node that runs on any core.
 pub fn quoris_unpinned(durability: Durability) -> Server {
     Server::from_nodes(vec![Node::start(&quoris_arguments(durability))])
@@ -203,15 +255,20 @@ pub fn quoris_replicated(durability: Durability) -> Server {
 
 /// Like [`quoris_replicated`], with a `round_trip` added between any two nodes.
 pub fn quoris_in_zones(durability: Durability, round_trip: Duration) -> Result<Server> {
+    shard_in_zones(&quoris_arguments(durability), round_trip).map(leader_of)
+}
+
+/// A shard of three nodes with standalone ports, and a `round_trip` added between any two.
+pub fn shard_in_zones(arguments: &[&str], round_trip: Duration) -> Result<Cluster> {
     let start = |_| {
         let mut node = Node::prepare(&[], &[]);
         let port = delay::relay(node.bus_port(), round_trip)?.to_string();
-        let announcement = ["--cluster-announce-bus-port", &port];
-        node.set_arguments(&[quoris_arguments(durability), announcement].concat());
+        node.set_arguments(&[arguments, &["--cluster-announce-bus-port", &port]].concat());
+        node.enable_standalone_port();
         node.restart();
         Ok(node)
     };
-    Ok(leader_of(Cluster::bootstrap(1, (0..3).map(start).collect::<Result<_>>()?)))
+    Ok(Cluster::bootstrap(1, (0..3).map(start).collect::<Result<_>>()?))
 }
 
 fn leader_of(cluster: Cluster) -> Server {
@@ -231,7 +288,19 @@ pub fn quoris_arguments(durability: Durability) -> [&'static str; 2] {
     }
 }
 
+/// Like [`quoris_arguments`], and neither a stall nor the location of the clients moves a leader.
+pub fn stable_leader_arguments(durability: Durability) -> Vec<&'static str> {
+    let flags = ["--cluster-node-timeout", "3000", "--cluster-balance-leaders", "no"];
+    [&quoris_arguments(durability)[..], &flags].concat()
+}
+
 const PIN_LAUNCHER: &[&str] = &["taskset", "-c", "0"];
+
+fn pinned_command(program: &Path) -> Command {
+    let mut command = Command::new(PIN_LAUNCHER[0]);
+    command.args(&PIN_LAUNCHER[1..]).arg(program);
+    command
+}
 
 /// Pins this process, the load generator, to the second core.
 pub fn pin_load() {
@@ -255,6 +324,18 @@ pub fn thread_cpu_times(pid: u32) -> impl Iterator<Item = (OsString, Duration)> 
     thread_files(pid, "schedstat").filter_map(|(thread, text)| {
         Some((thread, Duration::from_nanos(text.split_whitespace().next()?.parse().ok()?)))
     })
+}
+
+/// Waits until no thread of a process is running or waits for a core. The kernel updates the CPU time
+/// of a running thread only at its timer ticks.
+fn wait_until_idle(pid: u32) {
+    loop {
+        thread::sleep(Duration::from_micros(500));
+        // The state follows the parenthesized name.
+        if !thread_files(pid, "stat").any(|(_, stat)| stat.contains(") R ")) {
+            return;
+        }
+    }
 }
 
 /// Returns the ID of each thread of a process, and the contents of its file `name`.

@@ -9,12 +9,22 @@ use quoris_tests::cluster::Cluster;
 use crate::load::{Load, RequestKind, populate};
 use crate::page::report;
 use crate::servers::{self, Durability, Server};
-use crate::{BenchOptions, table};
+use crate::{BenchOptions, distant, filter, table};
 
 const KEYS: u64 = 100_000;
 
-/// Runs the benchmarks and prints their tables.
-pub fn run(options: BenchOptions) -> Result<()> {
+/// Runs those of the parts `throughput` and `distant` that `filter` selects.
+pub fn run(options: BenchOptions, filter: &str) -> Result<()> {
+    if filter::selects(filter, "throughput") {
+        compare_throughput(options)?;
+    }
+    if filter::selects(filter, "distant") {
+        distant::run(options)?;
+    }
+    Ok(())
+}
+
+fn compare_throughput(options: BenchOptions) -> Result<()> {
     let durability = Durability::Always;
     let cluster = Cluster::start_gateways(3, &servers::quoris_arguments(durability));
     let members = cluster.members_of("key");
