@@ -32,6 +32,9 @@ const INLINE_BYTES_MAX: usize = 256;
 /// Flag in the end offset of an external record. Offsets never reach it: 64 + 32 * 256 bytes.
 const EXTERNAL_FLAG: u16 = 1 << 15;
 
+/// From this many chunks on, a new one is allocated at its expected size, which is then negligible.
+const PREALLOCATION_CHUNKS_MIN: usize = 32;
+
 /// Longer records fill whole pages, so they are not defragmented.
 const MOVED_BYTES_MAX: usize = 16 << 10;
 
@@ -104,7 +107,7 @@ impl Records {
         self.store(index, OwnedRecord::new(record));
     }
 
-    /// Shrinks the full last chunk and starts a new one with the same capacity.
+    /// Shrinks the full last chunk and starts a new one with the same capacity, or a quarter of it.
     fn begin_chunk(&mut self) {
         let mut capacity = HEADER_BYTES;
         if let Some(last) = self.chunks.len().checked_sub(1) {
@@ -112,6 +115,9 @@ impl Records {
             capacity = full.len;
             if buffer_len(capacity) < full.buffer.len() {
                 full.reallocate(capacity);
+            }
+            if self.chunks.len() < PREALLOCATION_CHUNKS_MIN {
+                capacity = HEADER_BYTES + (capacity - HEADER_BYTES) / 4;
             }
         }
         self.chunks.push(Chunk { buffer: new_buffer(capacity), len: HEADER_BYTES });
