@@ -13,6 +13,7 @@ mod hyperloglog_limit;
 mod key_migration;
 mod large_values;
 mod lazy_free;
+mod memory_per_key;
 mod metering;
 mod oracle;
 mod propagation_size;

@@ -185,7 +185,7 @@ fn hash_is_found_when_its_first_field_expires() {
         );
     });
     let key = Key::new(b"hash", &fixture.hasher);
-    let content = Content::Owned(Value::Hash(alloc::boxed::Box::new(hash)));
+    let content = Content::Owned(Value::Hash(hash));
     fixture.database.insert(&key, Entry::new(b"hash", content, None), &fixture.hasher);
     let mut work = WorkBudget::with_limit(2000);
     let mut scan = ExpiryScan {

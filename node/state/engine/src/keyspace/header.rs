@@ -14,7 +14,7 @@ pub(super) const INLINE_MAX: usize = (1 << 12) - 1 - WORD_BYTES;
 pub(super) enum Kind {
     /// A string stored after the key.
     Inline,
-    /// An integer in the value word.
+    /// An `i64`.
     Integer,
     /// A string in a separate allocation.
     HeapString,
@@ -53,20 +53,21 @@ const INLINE_MASK: u64 = (1 << 12) - 1;
 impl Header {
     /// Returns the header for an inline string with at least `capacity` bytes.
     pub(super) fn for_inline(key_len: usize, capacity: usize, has_expiry: bool) -> Header {
-        let base = Self::new(Kind::Inline, key_len, has_expiry);
+        let base = Self::new(Kind::Inline, key_len, 0, has_expiry);
         let used_bytes = base.key_offset() + key_len + capacity;
         let capacity = capacity + used_bytes.next_multiple_of(WORD_BYTES) - used_bytes;
         assert!(capacity as u64 <= INLINE_MASK, "inline capacity must fit in 12 bits");
         Header(base.0 | (capacity as u64) << INLINE_CAPACITY_SHIFT)
     }
 
-    /// Returns a header without inline capacity.
-    pub(super) fn new(kind: Kind, key_len: usize, has_expiry: bool) -> Header {
+    /// Returns the header for a value of `capacity` bytes, which must fit in 12 bits.
+    pub(super) fn new(kind: Kind, key_len: usize, capacity: usize, has_expiry: bool) -> Header {
         let key_bits = match u8::try_from(key_len) {
             Ok(len) => u64::from(len) << KEY_LEN_SHIFT,
             Err(_) => LONG_KEY_FLAG,
         };
-        Header(kind as u64 | key_bits | if has_expiry { EXPIRY_FLAG } else { 0 })
+        let capacity_bits = (capacity as u64) << INLINE_CAPACITY_SHIFT;
+        Header(kind as u64 | key_bits | capacity_bits | if has_expiry { EXPIRY_FLAG } else { 0 })
     }
 
     #[inline]
@@ -165,16 +166,9 @@ impl Header {
         Header(self.0 & !(INLINE_MASK << INLINE_LEN_SHIFT) | (len as u64) << INLINE_LEN_SHIFT)
     }
 
-    /// Returns the byte offset of the value word, for kinds that have one.
-    #[inline]
-    pub(super) const fn value_word_offset(self) -> usize {
-        WORD_BYTES * (1 + self.has_expiry() as usize + self.has_long_key() as usize)
-    }
-
     #[inline]
     pub(super) const fn key_offset(self) -> usize {
-        let has_word = self.0 & KIND_MASK != Kind::Inline as u64;
-        self.value_word_offset() + WORD_BYTES * has_word as usize
+        WORD_BYTES * (1 + self.has_expiry() as usize + self.has_long_key() as usize)
     }
 
     /// The size of the allocation in bytes.

@@ -5,9 +5,14 @@
 //! 8     header word                                             always
 //! 8     expiration time in Unix milliseconds, or u64::MAX       if the key has ever had one
 //! 8     key length                                              if it is at least 256 bytes
-//! 8     an integer, or a pointer to a collection or big string  unless the value is inline
 //! ..    key                                                     always
-//! ..    inline value, padded to a multiple of eight bytes       if the value is inline
+//! ..    value, and padding to a multiple of eight bytes         always
+//!
+//! size  value
+//! ..    an inline string
+//! 8     an integer
+//! 8     a pointer to a big string or a boxed type, aligned
+//! 16    a list, set, sorted set or hash, aligned; it points to its elements
 //!
 //! header fields and their widths in bits, from the lowest bit:
 //!   kind 3 │ blessed 1 │ has expiry 1 │ long key 1 │ raw 1 │ mark 1 │ access 24 │ key length 8
@@ -27,7 +32,8 @@
 //! - `Entry::ptr` owns an 8-byte-aligned allocation of `Header::size` bytes that starts with a
 //!   valid header.
 //! - The words that the header declares are initialized, and so are the key and value bytes.
-//! - A pointer word owns a box of the type that the kind names.
+//! - Unless it is an inline string, the value has the type that its kind names, or a box of it for
+//!   `Boxed`. The inline capacity is the size of that type.
 //! - No reference to the header word is ever created, so it may be written through a shared entry.
 //!   An entry is therefore `Send` but not `Sync`.
 #![allow(unsafe_code, reason = "this module implements the raw memory layout of entries")]
@@ -63,6 +69,15 @@ pub(crate) fn string_capacity(len: usize) -> usize {
     len.next_multiple_of((len.next_power_of_two() / 8).max(1))
 }
 
+/// An `i64` that follows the key without padding.
+type Integer = [u8; 8];
+
+/// A string that is too long to be inline.
+type HeapString = Box<Vec<u8>>;
+
+// Every key of these types pays for their size.
+const _: () = assert!(size_of::<(List, Set, SortedSet, Hash)>() == 4 * 2 * WORD_BYTES);
+
 /// One key with its expiry and value.
 pub struct Entry {
     ptr: TaggedPtr,
@@ -77,7 +92,7 @@ impl Entry {
     pub fn new(key: &[u8], content: Content<'_>, expire_at_ms: Option<u64>) -> Self {
         let mut entry = match content {
             Content::String(StringRef::Integer(value)) => {
-                Self::with_word(key, Kind::Integer, value, expire_at_ms.is_some())
+                Self::with_typed(key, Kind::Integer, value.to_ne_bytes(), expire_at_ms.is_some())
             }
             Content::String(StringRef::Bytes(bytes)) => {
                 Self::with_bytes(key, bytes, bytes.len(), expire_at_ms.is_some())
@@ -91,23 +106,19 @@ impl Entry {
     fn with_value(key: &[u8], value: Value, has_expiry: bool) -> Self {
         match value {
             Value::String(StringValue::Integer(value)) => {
-                Self::with_word(key, Kind::Integer, value, has_expiry)
+                Self::with_typed(key, Kind::Integer, value.to_ne_bytes(), has_expiry)
             }
             Value::String(StringValue::Bytes(bytes)) if bytes.len() <= INLINE_MAX => {
                 Self::with_bytes(key, &bytes, bytes.len(), has_expiry)
             }
             Value::String(StringValue::Bytes(bytes)) => {
-                Self::with_word(key, Kind::HeapString, Box::into_raw(Box::new(bytes)), has_expiry)
+                Self::with_typed(key, Kind::HeapString, Box::new(bytes), has_expiry)
             }
-            Value::List(list) => Self::with_word(key, Kind::List, Box::into_raw(list), has_expiry),
-            Value::Set(set) => Self::with_word(key, Kind::Set, Box::into_raw(set), has_expiry),
-            Value::SortedSet(set) => {
-                Self::with_word(key, Kind::SortedSet, Box::into_raw(set), has_expiry)
-            }
-            Value::Hash(hash) => Self::with_word(key, Kind::Hash, Box::into_raw(hash), has_expiry),
-            Value::Boxed(boxed) => {
-                Self::with_word(key, Kind::Boxed, Box::into_raw(boxed), has_expiry)
-            }
+            Value::List(list) => Self::with_typed(key, Kind::List, list, has_expiry),
+            Value::Set(set) => Self::with_typed(key, Kind::Set, set, has_expiry),
+            Value::SortedSet(set) => Self::with_typed(key, Kind::SortedSet, set, has_expiry),
+            Value::Hash(hash) => Self::with_typed(key, Kind::Hash, hash, has_expiry),
+            Value::Boxed(boxed) => Self::with_typed(key, Kind::Boxed, boxed, has_expiry),
         }
     }
 
@@ -115,21 +126,21 @@ impl Entry {
     /// too long.
     fn with_bytes(key: &[u8], bytes: &[u8], capacity: usize, has_expiry: bool) -> Self {
         if bytes.len() > INLINE_MAX {
-            let bytes = Box::into_raw(Box::new(bytes.to_vec()));
-            return Self::with_word(key, Kind::HeapString, bytes, has_expiry);
+            let bytes = Box::new(bytes.to_vec());
+            return Self::with_typed(key, Kind::HeapString, bytes, has_expiry);
         }
         let mut entry = Self::allocate(Header::for_inline(key.len(), capacity, has_expiry), key);
         entry.write_inline(bytes);
         entry
     }
 
-    /// An entry whose value is a word: an integer, or a pointer from `Box::into_raw`.
-    fn with_word<T: Copy>(key: &[u8], kind: Kind, word: T, has_expiry: bool) -> Self {
-        const { assert!(size_of::<T>() == WORD_BYTES && align_of::<T>() <= WORD_BYTES) };
-        let entry = Self::allocate(Header::new(kind, key.len(), has_expiry), key);
-        // SAFETY: every kind except `Inline` has a value word at this offset, and `T` is
-        // word-sized.
-        unsafe { entry.value_word::<T>().write(word) };
+    /// Creates an entry with a value of the type that `kind` names.
+    fn with_typed<T>(key: &[u8], kind: Kind, value: T, has_expiry: bool) -> Self {
+        const { assert!(size_of::<T>().is_multiple_of(WORD_BYTES)) };
+        const { assert!(align_of::<T>() <= WORD_BYTES) };
+        let entry = Self::allocate(Header::new(kind, key.len(), size_of::<T>(), has_expiry), key);
+        // SAFETY: the entry ends at a multiple of eight bytes, so an aligned `T` fits after the key.
+        unsafe { entry.value_ptr::<T>().write(value) };
         entry
     }
 
@@ -176,9 +187,11 @@ impl Entry {
         self.ptr.get().cast::<u8>().wrapping_add(offset)
     }
 
+    /// The address of a value that is not an inline string.
     #[inline]
-    fn value_word<T>(&self) -> *mut T {
-        self.byte_ptr(self.header().value_word_offset()).cast()
+    fn value_ptr<T>(&self) -> *mut T {
+        let mask = align_of::<T>() - 1;
+        self.byte_ptr((self.inline_offset() + mask) & !mask).cast()
     }
 
     #[inline]
@@ -267,55 +280,40 @@ impl Entry {
         self.reallocate_with_header(self.header());
         self.set_expiry(expire_at_ms);
         self.set_rank(rank);
-        // SAFETY: the kind says what the value word owns.
+        // SAFETY: the kind says what the value is.
         unsafe {
             match self.header().kind() {
-                Kind::List if with_collection => self.reallocate_box::<List>(),
-                Kind::Set if with_collection => self.reallocate_box::<Set>(),
-                Kind::SortedSet if with_collection => self.reallocate_box::<SortedSet>(),
-                Kind::Hash if with_collection => self.reallocate_box::<Hash>(),
-                Kind::Boxed if with_collection => {
-                    (**self.value_word::<*mut Boxed>()).0.defragment()
-                }
+                Kind::List if with_collection => self.reallocate_collection::<List>(),
+                Kind::Set if with_collection => self.reallocate_collection::<Set>(),
+                Kind::SortedSet if with_collection => self.reallocate_collection::<SortedSet>(),
+                Kind::Hash if with_collection => self.reallocate_collection::<Hash>(),
+                Kind::Boxed if with_collection => (*self.value_ptr::<Box<Boxed>>()).0.defragment(),
                 _ => {}
             }
         }
     }
 
     /// # Safety
-    /// The value word must own a box of `T`.
-    unsafe fn reallocate_box<T: Clone>(&mut self) {
-        // SAFETY: the caller guarantees the type, and a box has the layout of its raw pointer.
-        let owned = unsafe { &mut *self.value_word::<Box<T>>() };
-        drop(core::mem::replace(owned, Box::new(T::clone(owned))));
+    /// The value must be a `T`.
+    unsafe fn reallocate_collection<T: Clone>(&mut self) {
+        // SAFETY: the caller guarantees the type.
+        let collection = unsafe { &mut *self.value_ptr::<T>() };
+        *collection = T::clone(collection);
     }
 
     /// Moves the key and value to a new allocation. `header` may differ only in the expiry flag.
     fn reallocate_with_header(&mut self, header: Header) {
-        let old = self.header();
         let new = Self::allocate(header, self.key());
-        let value_offset = old.value_word_offset();
-        if old.kind() == Kind::Inline {
-            let (from, to) = (self.inline_offset(), new.inline_offset());
-            // SAFETY: both entries have the same inline capacity, which is at least `inline_len`.
-            unsafe {
-                ptr::copy_nonoverlapping(self.byte_ptr(from), new.byte_ptr(to), old.inline_len());
-            }
-        } else {
-            // SAFETY: both have a value word; the new one owns it from now on.
-            unsafe {
-                ptr::copy_nonoverlapping(
-                    self.byte_ptr(value_offset),
-                    new.value_word::<u8>(),
-                    WORD_BYTES,
-                );
-            }
-        }
+        let (from, to) = (self.inline_offset(), new.inline_offset());
+        let len = self.header().size(self.key_len()) - from;
+        // SAFETY: the offsets differ by whole words, so both entries have the same padding and as
+        // many bytes after the key. The new one owns the value from now on.
+        unsafe { ptr::copy_nonoverlapping(self.byte_ptr(from), new.byte_ptr(to), len) };
         let old = core::mem::replace(self, new);
         old.free();
     }
 
-    /// Deallocates the entry without dropping what the value word owns.
+    /// Deallocates the entry without dropping its value.
     fn free(self) {
         let layout = layout_of(self.header(), self.key_len());
         let allocation = self.ptr.get().cast();
@@ -402,12 +400,12 @@ impl Entry {
         matches!(self.header().kind(), Kind::Inline | Kind::Integer)
     }
 
-    /// The part of [`Entry::memory_bytes`] that the value word points to.
+    /// The part of [`Entry::memory_bytes`] that is outside the entry's allocation.
     pub(super) fn heap_bytes(&self) -> usize {
         match self.value() {
             ValueRef::String(_) if self.header().kind() == Kind::HeapString => {
-                // SAFETY: the value word of a `HeapString` owns a vector.
-                let capacity = unsafe { (**self.value_word::<*mut Vec<u8>>()).capacity() };
+                // SAFETY: the kind says that the value is a `HeapString`.
+                let capacity = unsafe { (**self.value_ptr::<HeapString>()).capacity() };
                 size_of::<Vec<u8>>() + size_class(capacity)
             }
             ValueRef::String(_) => 0,
@@ -487,8 +485,8 @@ impl Entry {
     #[expect(clippy::inline_always, reason = "measured: most callers expect one kind")]
     pub fn value(&self) -> ValueRef<'_> {
         let header = self.header();
-        // SAFETY: the kind says what the value word is, or that the bytes are inline and how many.
-        // What a pointer owns lives as long as the entry and is borrowed with it.
+        // SAFETY: the kind says what the value is, and the header how many bytes are inline. The
+        // value lives as long as the entry and is borrowed with it.
         unsafe {
             match header.kind() {
                 Kind::Inline => {
@@ -496,16 +494,18 @@ impl Entry {
                     let bytes = slice::from_raw_parts(from, header.inline_len());
                     ValueRef::String(StringRef::Bytes(bytes))
                 }
-                Kind::Integer => ValueRef::String(StringRef::Integer(*self.value_word())),
+                Kind::Integer => {
+                    ValueRef::String(StringRef::Integer(i64::from_ne_bytes(*self.value_ptr())))
+                }
                 Kind::HeapString => {
-                    let bytes: &Vec<u8> = &**self.value_word::<*mut Vec<u8>>();
+                    let bytes: &Vec<u8> = &*self.value_ptr::<HeapString>();
                     ValueRef::String(StringRef::Bytes(bytes))
                 }
-                Kind::List => ValueRef::List(&**self.value_word::<*mut List>()),
-                Kind::Set => ValueRef::Set(&**self.value_word::<*mut Set>()),
-                Kind::SortedSet => ValueRef::SortedSet(&**self.value_word::<*mut SortedSet>()),
-                Kind::Hash => ValueRef::Hash(&**self.value_word::<*mut Hash>()),
-                Kind::Boxed => ValueRef::Boxed(&**self.value_word::<*mut Boxed>()),
+                Kind::List => ValueRef::List(&*self.value_ptr()),
+                Kind::Set => ValueRef::Set(&*self.value_ptr()),
+                Kind::SortedSet => ValueRef::SortedSet(&*self.value_ptr()),
+                Kind::Hash => ValueRef::Hash(&*self.value_ptr()),
+                Kind::Boxed => ValueRef::Boxed(&*self.value_ptr::<Box<Boxed>>()),
             }
         }
     }
@@ -517,11 +517,11 @@ impl Entry {
         unsafe {
             Some(match self.header().kind() {
                 Kind::Inline | Kind::Integer | Kind::HeapString => return None,
-                Kind::List => ValueMut::List(&mut **self.value_word::<*mut List>()),
-                Kind::Set => ValueMut::Set(&mut **self.value_word::<*mut Set>()),
-                Kind::SortedSet => ValueMut::SortedSet(&mut **self.value_word::<*mut SortedSet>()),
-                Kind::Hash => ValueMut::Hash(&mut **self.value_word::<*mut Hash>()),
-                Kind::Boxed => ValueMut::Boxed(&mut **self.value_word::<*mut Boxed>()),
+                Kind::List => ValueMut::List(&mut *self.value_ptr()),
+                Kind::Set => ValueMut::Set(&mut *self.value_ptr()),
+                Kind::SortedSet => ValueMut::SortedSet(&mut *self.value_ptr()),
+                Kind::Hash => ValueMut::Hash(&mut *self.value_ptr()),
+                Kind::Boxed => ValueMut::Boxed(&mut *self.value_ptr::<Box<Boxed>>()),
             })
         }
     }
@@ -562,8 +562,8 @@ impl Entry {
                 self.write_inline(bytes);
             }
             (Content::String(StringRef::Integer(value)), Kind::Integer) => {
-                // SAFETY: the kind says that the word is an integer.
-                unsafe { self.value_word::<i64>().write(*value) }
+                // SAFETY: the kind says that the value is an integer.
+                unsafe { self.value_ptr::<Integer>().write(value.to_ne_bytes()) }
             }
             _ => return false,
         }
@@ -586,8 +586,8 @@ impl Entry {
         self.set_raw(true);
         let header = self.header();
         if header.kind() == Kind::HeapString {
-            // SAFETY: the value word of a `HeapString` owns a vector.
-            let bytes = unsafe { &mut **self.value_word::<*mut Vec<u8>>() };
+            // SAFETY: the kind says that the value is a `HeapString`.
+            let bytes = unsafe { &mut **self.value_ptr::<HeapString>() };
             if len > bytes.capacity() {
                 bytes.reserve_exact(string_capacity(len) - bytes.len());
             }
@@ -623,8 +623,8 @@ impl Entry {
         } else {
             let mut bytes = Vec::with_capacity(needed);
             string.with_bytes(|old| bytes.extend_from_slice(old));
-            let bytes = Box::into_raw(Box::new(bytes));
-            Self::with_word(self.key(), Kind::HeapString, bytes, has_expiry)
+            let bytes = Box::new(bytes);
+            Self::with_typed(self.key(), Kind::HeapString, bytes, has_expiry)
         };
         new.set_expiry(self.expire_at_ms());
         new.set_blessed(self.is_blessed());
@@ -635,23 +635,25 @@ impl Entry {
 
     /// Consumes the entry and returns its value.
     pub fn into_value(self) -> Value {
-        // SAFETY: the kind says what the word owns; the entry is freed without dropping it.
+        // SAFETY: the kind says what the value is; the entry is freed without dropping it.
         let value = unsafe {
             match self.header().kind() {
                 Kind::Inline => match self.value() {
                     ValueRef::String(string) => Value::String(StringValue::Bytes(string.to_vec())),
                     _ => unreachable!("inline values are strings"),
                 },
-                Kind::Integer => Value::String(StringValue::Integer(*self.value_word())),
+                Kind::Integer => {
+                    Value::String(StringValue::Integer(i64::from_ne_bytes(*self.value_ptr())))
+                }
                 Kind::HeapString => {
-                    let bytes: Box<Vec<u8>> = Box::from_raw(*self.value_word());
+                    let bytes = self.value_ptr::<HeapString>().read();
                     Value::String(StringValue::Bytes(*bytes))
                 }
-                Kind::List => Value::List(Box::from_raw(*self.value_word())),
-                Kind::Set => Value::Set(Box::from_raw(*self.value_word())),
-                Kind::SortedSet => Value::SortedSet(Box::from_raw(*self.value_word())),
-                Kind::Hash => Value::Hash(Box::from_raw(*self.value_word())),
-                Kind::Boxed => Value::Boxed(Box::from_raw(*self.value_word())),
+                Kind::List => Value::List(self.value_ptr::<List>().read()),
+                Kind::Set => Value::Set(self.value_ptr::<Set>().read()),
+                Kind::SortedSet => Value::SortedSet(self.value_ptr::<SortedSet>().read()),
+                Kind::Hash => Value::Hash(self.value_ptr::<Hash>().read()),
+                Kind::Boxed => Value::Boxed(self.value_ptr::<Box<Boxed>>().read()),
             }
         };
         self.free();
@@ -663,62 +665,55 @@ impl Entry {
     /// Returns a copy that can take the place of this entry. A large collection shares its storage
     /// with the original.
     pub(super) fn copy(&self) -> Self {
-        let header = self.header();
-        // Copy the value first, so that a panic cannot drop an entry without one.
-        // SAFETY: the kind says what the value word is.
-        let word: Option<u64> = unsafe {
-            match header.kind() {
-                Kind::Inline => None,
-                Kind::Integer => Some(*self.value_word()),
-                Kind::HeapString => Some(self.boxed_copy(Vec::<u8>::clone)),
-                Kind::List => Some(self.boxed_copy(List::clone)),
-                Kind::Set => Some(self.boxed_copy(Set::clone)),
-                Kind::SortedSet => Some(self.boxed_copy(SortedSet::clone)),
-                Kind::Hash => Some(self.boxed_copy(Hash::clone)),
-                Kind::Boxed => Some(self.boxed_copy(|boxed: &Boxed| boxed.0.copy())),
+        // SAFETY: the kind says what the value is.
+        let mut copy = unsafe {
+            match self.header().kind() {
+                Kind::Inline => {
+                    let copy = Self::allocate(self.header(), self.key());
+                    let (offset, len) = (self.inline_offset(), self.header().inline_len());
+                    ptr::copy_nonoverlapping(self.byte_ptr(offset), copy.byte_ptr(offset), len);
+                    copy
+                }
+                Kind::Integer => self.copy_with(Integer::clone),
+                Kind::HeapString => self.copy_with(HeapString::clone),
+                Kind::List => self.copy_with(List::clone),
+                Kind::Set => self.copy_with(Set::clone),
+                Kind::SortedSet => self.copy_with(SortedSet::clone),
+                Kind::Hash => self.copy_with(Hash::clone),
+                Kind::Boxed => self.copy_with::<Box<Boxed>>(|boxed| Box::new(boxed.0.copy())),
             }
         };
-        let mut copy = Self::allocate(header, self.key());
-        // SAFETY: both entries have the same header, hence the same words and inline capacity.
-        unsafe {
-            if let Some(word) = word {
-                copy.value_word::<u64>().write(word);
-            } else {
-                let offset = self.inline_offset();
-                ptr::copy_nonoverlapping(
-                    self.byte_ptr(offset),
-                    copy.byte_ptr(offset),
-                    header.inline_len(),
-                );
-            }
-        }
         copy.set_expiry(self.expire_at_ms());
         copy
     }
 
-    /// Boxes a copy of the value and returns the pointer as a word.
+    /// Returns an entry with the same header and key, and a copy of the value.
     ///
     /// # Safety
-    /// The value word must own a box of `T`.
-    unsafe fn boxed_copy<T>(&self, copy: fn(&T) -> T) -> u64 {
-        // SAFETY: the caller guarantees the type, and the box lives as long as the entry.
-        let original = unsafe { &**self.value_word::<*const T>() };
-        Box::into_raw(Box::new(copy(original))) as usize as u64
+    /// The value must be a `T`.
+    unsafe fn copy_with<T>(&self, copy_value: fn(&T) -> T) -> Self {
+        // Copy the value first, so that a panic cannot drop an entry without one.
+        // SAFETY: the caller guarantees the type.
+        let value = copy_value(unsafe { &*self.value_ptr() });
+        let copy = Self::allocate(self.header(), self.key());
+        // SAFETY: both entries have the same header, hence room for the same type.
+        unsafe { copy.value_ptr::<T>().write(value) };
+        copy
     }
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        // SAFETY: the kind says what the word owns, and neither is used again.
+        // SAFETY: the kind says what the value is, and neither it nor the entry is used again.
         unsafe {
             match self.header().kind() {
                 Kind::Inline | Kind::Integer => {}
-                Kind::HeapString => drop(Box::<Vec<u8>>::from_raw(*self.value_word())),
-                Kind::List => drop(Box::<List>::from_raw(*self.value_word())),
-                Kind::Set => drop(Box::<Set>::from_raw(*self.value_word())),
-                Kind::SortedSet => drop(Box::<SortedSet>::from_raw(*self.value_word())),
-                Kind::Hash => drop(Box::<Hash>::from_raw(*self.value_word())),
-                Kind::Boxed => drop(Box::<Boxed>::from_raw(*self.value_word())),
+                Kind::HeapString => self.value_ptr::<HeapString>().drop_in_place(),
+                Kind::List => self.value_ptr::<List>().drop_in_place(),
+                Kind::Set => self.value_ptr::<Set>().drop_in_place(),
+                Kind::SortedSet => self.value_ptr::<SortedSet>().drop_in_place(),
+                Kind::Hash => self.value_ptr::<Hash>().drop_in_place(),
+                Kind::Boxed => self.value_ptr::<Box<Boxed>>().drop_in_place(),
             }
             dealloc(self.ptr.get().cast(), layout_of(self.header(), self.key_len()));
         }

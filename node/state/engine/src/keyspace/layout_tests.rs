@@ -119,6 +119,23 @@ fn entry_owns_and_returns_collections() {
 }
 
 #[test]
+fn collection_follows_a_key_of_any_length() {
+    for key_len in (0..20).chain(250..265) {
+        let key = vec![b'k'; key_len];
+        let mut entry = Entry::new(&key, Content::Owned(List::empty()), None);
+        entry.collection_mut::<List>().expect("the value is a list").push(End::Back, b"element");
+        let before = entry.copy();
+        entry.set_expiry(Some(77));
+        entry.reallocate(true);
+        for entry in [before, entry.copy(), entry] {
+            assert_eq!(entry.key(), key);
+            let ValueRef::List(list) = entry.value() else { panic!("expected a list") };
+            assert_eq!(list.get(0).expect("the list has an element").to_vec(), b"element");
+        }
+    }
+}
+
+#[test]
 fn small_entry_is_one_allocation() {
     let value = vec![b'v'; 32];
     let entry = Entry::new(&[b'k'; 16], Content::String(StringRef::Bytes(&value)), None);

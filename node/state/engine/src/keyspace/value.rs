@@ -9,11 +9,11 @@ use crate::types::{Hash, List, Set, SortedSet, prefetch_whole};
 #[derive(Debug)]
 pub enum Value {
     String(StringValue),
-    List(Box<List>),
-    Set(Box<Set>),
-    SortedSet(Box<SortedSet>),
-    Hash(Box<Hash>),
-    /// The second box makes the pointer fit into the value word of an entry.
+    List(List),
+    Set(Set),
+    SortedSet(SortedSet),
+    Hash(Hash),
+    /// The second box makes the pointer fit into one word.
     Boxed(Box<Boxed>),
 }
 
@@ -129,7 +129,7 @@ impl ValueRef<'_> {
     }
 }
 
-/// A value type that an entry stores behind a pointer. Except for boxed types, the key is deleted when
+/// A value type other than a string. Except for boxed types, the key is deleted when
 /// its collection becomes empty.
 pub trait Collection: Sized + 'static {
     /// Downcasts a borrowed value.
@@ -159,7 +159,7 @@ macro_rules! collection {
             }
 
             fn empty() -> Value {
-                Value::$kind(Box::default())
+                Value::$kind($kind::default())
             }
 
             fn is_empty(&self) -> bool {

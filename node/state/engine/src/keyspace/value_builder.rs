@@ -4,7 +4,6 @@
 //! encoding. This must hold even if the thresholds have changed, or if the collection once outgrew
 //! them and then shrank.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -13,7 +12,8 @@ use super::key::KeyHasher;
 use super::value::{StringRef, StringValue, Value, ValueRef};
 use crate::settings::Settings;
 use crate::types::{
-    Element, Encoding, Hash, HashLimits, List, Set, SetLimits, SortedSet, SortedSetLimits,
+    Element, Encoded, Encoding, Hash, HashLimits, LOADED_BYTES_MAX, List, Set, SetLimits,
+    SortedSet, SortedSetLimits,
 };
 
 /// Creates and fills collections without converting their encoding.
@@ -45,7 +45,7 @@ impl ValueBuilder {
             set_listpack_value: u32::MAX,
             zset_listpack_entries: u32::MAX,
             zset_listpack_value: u32::MAX,
-            packed_bytes_max: usize::MAX,
+            packed_bytes_max: LOADED_BYTES_MAX,
             ..Settings::default()
         };
         let never_listpack = Settings { zset_listpack_entries: 0, ..Settings::default() };
@@ -75,6 +75,11 @@ impl ValueBuilder {
         let mut set = Set::default();
         set.convert_to(encoding, &self.set_limits);
         set
+    }
+
+    /// See [`Set::reserve`].
+    pub(crate) fn set_reserve(&self, set: &mut Set, members: usize, bytes: usize) {
+        set.reserve(members, bytes, &self.set_limits);
     }
 
     /// Adds a member to a set. Returns false for a duplicate.
@@ -115,6 +120,21 @@ impl ValueBuilder {
         hash.insert_with_expiry(field, value, expiry, &self.hash_limits)
     }
 
+    /// Appends a field to a hash. Skips the duplicate check for the listpack encoding; otherwise
+    /// returns false for a duplicate.
+    pub(crate) fn hash_append_unchecked(
+        &self,
+        hash: &mut Hash,
+        field: Element<'_>,
+        value: Element<'_>,
+    ) -> bool {
+        let added_bytes = Encoded::new(field).len() + Encoded::new(value).len();
+        if hash.packed_bytes() + added_bytes > LOADED_BYTES_MAX {
+            hash.convert_to_hashtable(&self.hash_limits);
+        }
+        hash.append_unchecked(field, value, None)
+    }
+
     /// Adds a member to a sorted set. Returns false for a duplicate.
     pub fn zset_insert(
         &self,
@@ -151,11 +171,11 @@ impl ValueBuilder {
             ValueRef::String(StringRef::Bytes(bytes)) => {
                 Value::String(StringValue::Bytes(bytes.to_vec()))
             }
-            ValueRef::List(list) => Value::List(Box::new(list.unshared_copy())),
-            ValueRef::Set(set) => Value::Set(Box::new(set.clone())),
-            ValueRef::Hash(hash) => Value::Hash(Box::new(hash.clone())),
+            ValueRef::List(list) => Value::List(list.unshared_copy()),
+            ValueRef::Set(set) => Value::Set(set.clone()),
+            ValueRef::Hash(hash) => Value::Hash(hash.clone()),
             ValueRef::Boxed(boxed) => boxed.0.copy().into_value(),
-            ValueRef::SortedSet(set) => Value::SortedSet(Box::new(set.clone())),
+            ValueRef::SortedSet(set) => Value::SortedSet(set.clone()),
         }
     }
 }

@@ -28,6 +28,7 @@ mod sorted_set;
 pub mod stream;
 pub mod suggestions;
 mod table;
+mod unindexed;
 
 pub use cow_map::{CowMap, CowSet};
 pub use encoding::Encoding;
@@ -36,7 +37,7 @@ pub use hash::{Fields, Hash, HashLimits, Record};
 pub use key_hasher::KeyHasher;
 pub use list::{End, List, ListLimits, RemovedChunks};
 pub use packed::Element;
-pub(crate) use packed::{Encoded, packed_size, trailer_len};
+pub(crate) use packed::{Encoded, LOADED_BYTES_MAX, packed_size, trailer_len};
 pub(crate) use prefetch::prefetch_whole;
 pub use prefetch::{PREFETCH_BATCH, prefetch};
 pub(crate) use removed::BYTES_PER_ALLOCATION;

@@ -1,6 +1,5 @@
 //! `SINTER`, `SUNION`, `SDIFF` and their storing forms.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use quoris_resp::Writer;
@@ -136,7 +135,7 @@ fn combine_and_store(
             cx.record_change(&destination, EventClass::Generic, "del");
         }
     } else {
-        cx.put(&destination, Value::Set(Box::new(result)), Expiry::Clear);
+        cx.put(&destination, Value::Set(result), Expiry::Clear);
         cx.record_change(&destination, EventClass::Set, event);
     }
     Ok(())

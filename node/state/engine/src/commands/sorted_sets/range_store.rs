@@ -1,7 +1,5 @@
 //! `ZRANGESTORE`.
 
-use alloc::boxed::Box;
-
 use quoris_resp::Writer;
 
 use super::range::{RangeQuery, RangeSyntax};
@@ -72,7 +70,7 @@ pub(in crate::commands) fn store_or_delete(
     event: &'static str,
 ) {
     if !result.is_empty() {
-        cx.put(destination, Value::SortedSet(Box::new(result)), Expiry::Clear);
+        cx.put(destination, Value::SortedSet(result), Expiry::Clear);
         cx.record_change(destination, EventClass::SortedSet, event);
     } else if cx.remove(destination) {
         cx.record_change(destination, EventClass::Generic, "del");

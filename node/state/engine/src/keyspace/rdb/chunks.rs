@@ -13,7 +13,6 @@
 //! chunks. Every prefix is itself a valid value, so a snapshot can contain a partly loaded one.
 
 use alloc::borrow::Cow;
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::input::Input;
@@ -178,24 +177,24 @@ pub(crate) fn load_first_chunk(
         kind::LIST => {
             let mut list = builder.new_list(Encoding::Quicklist);
             load_list(&mut list, input)?;
-            Ok(Value::List(Box::new(require_non_empty(list)?)))
+            Ok(Value::List(require_non_empty(list)?))
         }
         kind::SET | kind::SET_TTL => {
             let is_intset = input.clone().byte()? == 1;
             let encoding = if is_intset { Encoding::Intset } else { Encoding::Hashtable };
             let mut set = builder.new_set(encoding);
             load_set(kind, &mut set, input, builder)?;
-            Ok(Value::Set(Box::new(require_non_empty(set)?)))
+            Ok(Value::Set(require_non_empty(set)?))
         }
         kind::HASH | kind::HASH_TTL => {
             let mut hash = builder.new_hash(Encoding::Hashtable);
             load_hash(kind, &mut hash, input)?;
-            Ok(Value::Hash(Box::new(require_non_empty(hash)?)))
+            Ok(Value::Hash(require_non_empty(hash)?))
         }
         kind::SORTED_SET => {
             let mut set = SortedSet::default();
             sorted_set::load_members(kind, input.count()?, &mut set, input, builder)?;
-            Ok(Value::SortedSet(Box::new(require_non_empty(set)?)))
+            Ok(Value::SortedSet(require_non_empty(set)?))
         }
         _ => {
             let mut boxed = Boxed::for_rdb_type(kind, input.clone())?;

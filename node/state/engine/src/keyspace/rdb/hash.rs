@@ -140,7 +140,7 @@ pub(super) fn load_listpack<'a>(
     for pair in pairs {
         let [field, value] = pair?;
         require_unique(filter.insert_if_certainly_new(field) || !contains(&hash, field))?;
-        hash.append_unchecked(field, value, None);
+        builder.hash_append_unchecked(&mut hash, field, value);
     }
     Ok(hash)
 }

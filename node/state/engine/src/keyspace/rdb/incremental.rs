@@ -175,7 +175,6 @@ fn write_elements(value: ValueRef<'_>, from: usize, out: &mut Output<'_>) -> Opt
 
 #[cfg(test)]
 mod tests {
-    use alloc::boxed::Box;
     use alloc::format;
 
     use super::*;
@@ -224,12 +223,12 @@ mod tests {
             builder.set_member_expiry(&mut set_with_ttls, &text(n), expire_at_ms);
             builder.zset_insert(&mut sorted_set, false, &text(n), (n % 100) as f64);
         }
-        assert_same_output(Value::List(Box::new(list)));
-        assert_same_output(Value::Set(Box::new(set)));
-        assert_same_output(Value::Set(Box::new(set_with_ttls)));
-        assert_same_output(Value::Hash(Box::new(hash)));
-        assert_same_output(Value::Hash(Box::new(hash_with_ttls)));
-        assert_same_output(Value::SortedSet(Box::new(sorted_set)));
+        assert_same_output(Value::List(list));
+        assert_same_output(Value::Set(set));
+        assert_same_output(Value::Set(set_with_ttls));
+        assert_same_output(Value::Hash(hash));
+        assert_same_output(Value::Hash(hash_with_ttls));
+        assert_same_output(Value::SortedSet(sorted_set));
         let (mut stream, limits) = (Stream::default(), StreamLimits::new(&Settings::default()));
         for n in 1..20_000 {
             let id = StreamId { ms: n, seq: 0 };

@@ -1,7 +1,5 @@
 //! Decodes RDB values.
 
-use alloc::boxed::Box;
-
 use super::input::{Input, LengthForm, RdbString};
 use super::{
     LoadedValue, RdbError, hash, hash_template, json_cbor, kind, list, set, set_with_ttls,
@@ -24,29 +22,27 @@ pub(crate) fn load_value(
     let value = match kind {
         kind::STRING => return load_string(input),
         kind::LIST | kind::LIST_ELEMENTS | kind::LIST_ZIPLIST | kind::LIST_ZIPLISTS => {
-            Value::List(Box::new(list::load(kind, input, builder)?))
+            Value::List(list::load(kind, input, builder)?)
         }
         kind::SET | kind::SET_INTEGERS | kind::SET_LISTPACK => {
-            Value::Set(Box::new(set::load(kind, input, builder)?))
+            Value::Set(set::load(kind, input, builder)?)
         }
         kind::SET_TTL | kind::SET_LISTPACK_TTL => {
-            Value::Set(Box::new(set_with_ttls::load(kind, input, builder)?))
+            Value::Set(set_with_ttls::load(kind, input, builder)?)
         }
         kind::HASH
         | kind::HASH_ZIPMAP
         | kind::HASH_ZIPLIST
         | kind::HASH_LISTPACK
         | kind::HASH_TTL_PRE_GA..=kind::HASH_LISTPACK_TTL
-        | kind::VALKEY_HASH_TTL => Value::Hash(Box::new(hash::load(kind, input, builder)?)),
+        | kind::VALKEY_HASH_TTL => Value::Hash(hash::load(kind, input, builder)?),
         kind::HASH_LISTPACK_WITH_TEMPLATE..=kind::HASH_OF_TEMPLATE => {
-            Value::Hash(Box::new(hash_template::load(kind, input, builder)?))
+            Value::Hash(hash_template::load(kind, input, builder)?)
         }
         kind::SORTED_SET
         | kind::SORTED_SET_TEXT_SCORES
         | kind::SORTED_SET_ZIPLIST
-        | kind::SORTED_SET_LISTPACK => {
-            Value::SortedSet(Box::new(sorted_set::load(kind, input, builder)?))
-        }
+        | kind::SORTED_SET_LISTPACK => Value::SortedSet(sorted_set::load(kind, input, builder)?),
         _ if json_cbor::is_next(kind, input) => Boxed::new(json_cbor::load(input)?).into_value(),
         _ => {
             let mut boxed = Boxed::for_rdb_type(kind, input.clone())?;

@@ -3,7 +3,6 @@
 //! Buffering the whole encoding first would need two to three times the value's memory, so a node
 //! could save a key that it cannot load within the same limits.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::input::{Input, LengthForm};
@@ -11,7 +10,7 @@ use super::load::require_unique;
 use super::{RdbError, hash, kind, list, set_with_ttls, sorted_set};
 use crate::keyspace::boxed::Boxed;
 use crate::keyspace::{StringValue, Value, ValueBuilder};
-use crate::types::Encoding;
+use crate::types::{Encoding, SortedSet};
 
 /// Shorter strings are decoded in one piece.
 const STRING_BYTES_MIN: u64 = 1 << 16;
@@ -50,12 +49,10 @@ impl PartialValue {
                 bytes.try_reserve_exact(remaining.min(RESERVED_BYTES_MAX) as usize).ok()?;
                 Value::String(StringValue::Bytes(bytes))
             }
-            kind::LIST => Value::List(Box::new(builder.new_list(Encoding::Quicklist))),
-            kind::SET | kind::SET_TTL => Value::Set(Box::new(builder.new_set(Encoding::Hashtable))),
-            kind::HASH | kind::HASH_TTL => {
-                Value::Hash(Box::new(builder.new_hash(Encoding::Hashtable)))
-            }
-            kind::SORTED_SET => Value::SortedSet(Box::default()),
+            kind::LIST => Value::List(builder.new_list(Encoding::Quicklist)),
+            kind::SET | kind::SET_TTL => Value::Set(builder.new_set(Encoding::Hashtable)),
+            kind::HASH | kind::HASH_TTL => Value::Hash(builder.new_hash(Encoding::Hashtable)),
+            kind::SORTED_SET => Value::SortedSet(SortedSet::default()),
             _ => Boxed::for_rdb_type(kind, start).ok()?.into_value(),
         };
         Some(PartialValue { kind, remaining, earliest_ms, value })

@@ -68,7 +68,7 @@ fn load_member_list(input: &mut Input<'_>, builder: &ValueBuilder) -> Result<Set
     };
     let mut set = builder.new_set(encoding);
     let size = if encoding == Encoding::Listpack { encoded_size(count, input)? } else { 0 };
-    set.reserve(input.capacity_hint(count), size);
+    builder.set_reserve(&mut set, input.capacity_hint(count), size);
     let mut filter = DuplicateFilter::new(Some(count), builder);
     for _ in 0..count {
         let text = input.rdb_string()?;

@@ -1,6 +1,5 @@
 //! RDB round trips, payloads from a real server, and malformed input.
 
-use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec;
@@ -69,7 +68,7 @@ fn collections_keep_their_order_and_encoding() {
         for count in [1, texts.len(), 5000] {
             let mut list = builder.new_list(encoding);
             (0..count).for_each(|n| list.push(End::Back, texts[n % texts.len()]));
-            let restored = round_trip(&entry(Value::List(Box::new(list))));
+            let restored = round_trip(&entry(Value::List(list)));
             let crate::keyspace::ValueRef::List(list) = restored.value() else {
                 panic!("expected a list")
             };
@@ -83,7 +82,7 @@ fn collections_keep_their_order_and_encoding() {
         for member in [b"30".as_slice(), b"-1", b"70000", b"2"] {
             builder.set_insert(&mut set, Element::from_bytes(member));
         }
-        let restored = round_trip(&entry(Value::Set(Box::new(set))));
+        let restored = round_trip(&entry(Value::Set(set)));
         let crate::keyspace::ValueRef::Set(set) = restored.value() else {
             panic!("expected a set")
         };
@@ -96,7 +95,7 @@ fn collections_keep_their_order_and_encoding() {
             builder.set_insert(&mut set, Element::from_bytes(member));
             builder.set_member_expiry(&mut set, member, expiry_times[index % 3]);
         }
-        let restored = round_trip(&entry(Value::Set(Box::new(set.clone()))));
+        let restored = round_trip(&entry(Value::Set(set.clone())));
         let crate::keyspace::ValueRef::Set(restored) = restored.value() else {
             panic!("expected a set")
         };
@@ -107,7 +106,7 @@ fn collections_keep_their_order_and_encoding() {
         for field in texts {
             builder.hash_insert(&mut hash, field, b"value", None);
         }
-        round_trip(&entry(Value::Hash(Box::new(hash))));
+        round_trip(&entry(Value::Hash(hash)));
     }
     for encoding in [Encoding::ListpackEx, Encoding::Hashtable] {
         for expiry_times in [[Some(5), None, Some(3)], [None, Some(1 << 45), Some(2)], [None; 3]] {
@@ -115,7 +114,7 @@ fn collections_keep_their_order_and_encoding() {
             for (index, field) in texts.iter().enumerate() {
                 builder.hash_insert(&mut hash, field, b"value", expiry_times[index % 3]);
             }
-            round_trip(&entry(Value::Hash(Box::new(hash))));
+            round_trip(&entry(Value::Hash(hash)));
         }
     }
     for is_listpack in [true, false] {
@@ -124,7 +123,7 @@ fn collections_keep_their_order_and_encoding() {
         for (member, score) in texts.iter().zip(scores) {
             builder.zset_insert(&mut set, is_listpack, member, score);
         }
-        round_trip(&entry(Value::SortedSet(Box::new(set))));
+        round_trip(&entry(Value::SortedSet(set)));
     }
 }
 
@@ -263,8 +262,8 @@ fn large_listpacks_load_in_linear_time() {
         hash.append_unchecked(Element::Bytes(name.as_bytes()), Element::Integer(1), None);
         builder.zset_append_unchecked(&mut sorted, name.as_bytes(), 0.0);
     }
-    round_trip(&entry(Value::Hash(Box::new(hash))));
-    round_trip(&entry(Value::SortedSet(Box::new(sorted))));
+    round_trip(&entry(Value::Hash(hash)));
+    round_trip(&entry(Value::SortedSet(sorted)));
 }
 
 proptest! {
@@ -302,7 +301,7 @@ proptest! {
             builder.hash_insert(&mut hash, format!("f{n}").as_bytes(), format!("{}", n * 97).as_bytes(), deadline(n));
         }
         let mut out = Vec::new();
-        let entry = entry(Value::Hash(Box::new(hash)));
+        let entry = entry(Value::Hash(hash));
         save_value(&entry, &mut out);
         let index = index % out.len();
         out[index] = byte;

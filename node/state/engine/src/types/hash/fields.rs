@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::timed::{TimedHash, TimedTable, deadline_of};
+use super::unindexed::Unindexed;
 use super::{Hash, Repr};
 use crate::types::packed::{Element, Encoded, PackedIter};
 use crate::types::table::Table;
@@ -62,7 +63,9 @@ impl<'a> Fields<'a> {
         let [_, value] = match &self.hash.repr {
             Repr::Listpack(entries) => entries.decode(entries.find(&field)?),
             Repr::Table(table) => table.get(table.find(&field)?),
-            Repr::Timed(_) => return self.get_unexpired(&field).map(|(value, _)| value),
+            Repr::Unindexed(_) | Repr::Timed(_) => {
+                return self.get_unexpired(&field).map(|(value, _)| value);
+            }
         };
         Some(value)
     }
@@ -73,14 +76,14 @@ impl<'a> Fields<'a> {
         match &self.hash.repr {
             Repr::Listpack(entries) => entries.find(&field).is_some(),
             Repr::Table(table) => table.find(&field).is_some(),
-            Repr::Timed(_) => self.get_unexpired(&field).is_some(),
+            Repr::Unindexed(_) | Repr::Timed(_) => self.get_unexpired(&field).is_some(),
         }
     }
 
     /// Returns a field's expiration time. The outer `None` means it is missing or expired.
     pub fn expire_time_ms(self, field: &[u8]) -> Option<Option<u64>> {
         match &self.hash.repr {
-            Repr::Timed(_) => {
+            Repr::Unindexed(_) | Repr::Timed(_) => {
                 self.get_unexpired(&Encoded::from_bytes(field)).map(|(_, deadline)| deadline)
             }
             _ => self.contains(field).then_some(None),
@@ -88,8 +91,8 @@ impl<'a> Fields<'a> {
     }
 
     fn get_unexpired(self, field: &Encoded<'_>) -> Option<(Element<'a>, Option<u64>)> {
-        let Repr::Timed(timed) = &self.hash.repr else { return None };
-        timed.get(field).filter(|(_, deadline)| deadline.is_none_or(|at_ms| at_ms > self.now_ms))
+        let found = self.hash.get_with_deadline(field);
+        found.filter(|(_, deadline)| deadline.is_none_or(|at_ms| at_ms > self.now_ms))
     }
 
     /// Iterates over the fields and values in order.
@@ -120,7 +123,7 @@ impl<'a> Fields<'a> {
                 TimedHash::Table(timed) if self.expired_len() == 0 => Some(&timed.table),
                 _ => None,
             },
-            Repr::Listpack(_) => None,
+            Repr::Listpack(_) | Repr::Unindexed(_) => None,
         };
         let collected: Vec<_> = if table.is_some() { Vec::new() } else { self.iter().collect() };
         indexes.map(move |index| match table {
@@ -143,6 +146,7 @@ pub struct Records<'a> {
 #[derive(Clone, Debug)]
 enum RecordsIter<'a> {
     Listpack(PackedIter<'a, 2>),
+    Unindexed(&'a Unindexed, PackedIter<'a, 4>),
     Table(&'a Table<2>, usize),
     TimedListpack(PackedIter<'a, 3>),
     TimedTable(&'a TimedTable, usize),
@@ -152,6 +156,7 @@ impl<'a> Records<'a> {
     pub(super) fn new(hash: &'a Hash) -> Self {
         let inner = match &hash.repr {
             Repr::Listpack(entries) => RecordsIter::Listpack(entries.iter()),
+            Repr::Unindexed(fields) => RecordsIter::Unindexed(fields, fields.entries()),
             Repr::Table(table) => RecordsIter::Table(table, 0),
             Repr::Timed(timed) => match &**timed {
                 TimedHash::Listpack(entries) => RecordsIter::TimedListpack(entries.iter()),
@@ -175,7 +180,9 @@ impl<'a> Records<'a> {
             RecordsIter::Table(_, index) | RecordsIter::TimedTable(_, index) => {
                 *index = range.start
             }
-            RecordsIter::Listpack(_) | RecordsIter::TimedListpack(_) => {
+            RecordsIter::Listpack(_)
+            | RecordsIter::Unindexed(..)
+            | RecordsIter::TimedListpack(_) => {
                 for _ in 0..range.start {
                     self.next();
                 }
@@ -194,6 +201,7 @@ impl<'a> Iterator for Records<'a> {
         self.remaining = self.remaining.checked_sub(1)?;
         let ([field, value], expire_time_ms) = match &mut self.inner {
             RecordsIter::Listpack(entries) => (entries.next()?, None),
+            RecordsIter::Unindexed(fields, entries) => return Some(fields.record(entries.next()?)),
             RecordsIter::Table(table, index) => {
                 *index += 1;
                 (table.get(*index - 1), None)

@@ -1,13 +1,13 @@
 //! The hash type: a map from fields to values, in insertion order.
 //!
 //! A small hash with short fields and values is a listpack: one buffer of pairs that is searched
-//! linearly. A larger one is a [`Table`]. Both keep the same order: a new field is appended, an
-//! overwritten field keeps its position, and a removed field is replaced by the last. The order
-//! therefore depends only on the history, and inserting in iteration order reproduces it. A hash
-//! never converts back from a table to a listpack.
+//! linearly. Any other is a `hashtable`: a [`Table`], or [`Unindexed`] while it has few fields. All
+//! keep the same order: a new field is appended, an overwritten field keeps its position, and a
+//! removed field is replaced by the last. The order therefore depends only on the history, and
+//! inserting in iteration order reproduces it. A hash never converts back.
 //!
-//! A hash with field TTLs is called *timed*. It has separate representations ([`timed`]), so other
-//! hashes pay nothing for the feature. A field's *deadline* is its expiration time in milliseconds
+//! A hash with field TTLs is called *timed*. Its listpack and table are separate ([`timed`]), so
+//! others pay nothing for the feature. A field's *deadline* is its expiration time in milliseconds
 //! since the Unix epoch. The hash has no clock; callers pass the time to [`Hash::at`].
 
 mod expiry_index;
@@ -15,6 +15,7 @@ mod fields;
 #[cfg(test)]
 mod tests;
 mod timed;
+mod unindexed;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -22,9 +23,10 @@ use alloc::vec::Vec;
 use triomphe::Arc;
 
 use self::timed::TimedHash;
+use self::unindexed::Unindexed;
 use super::encoding::Encoding;
 use super::packed::{Element, Encoded, Entries};
-use super::size::{DEADLINE_BYTES, encoded_as_listpack};
+use super::size::{DEADLINE_BYTES, encoded_as_listpack, encoded_as_strings};
 use super::table::{LookupPrefetch, Table};
 use crate::settings::Settings;
 use crate::types::{Expiry, KeyHasher, prefetch_whole};
@@ -61,7 +63,8 @@ pub struct Hash {
 #[derive(Clone, Debug)]
 enum Repr {
     Listpack(Entries<2>),
-    /// A search index shares it.
+    /// A search index shares this and a table.
+    Unindexed(Arc<Unindexed>),
     Table(Arc<Table<2>>),
     Timed(Box<TimedHash>),
 }
@@ -77,7 +80,7 @@ impl Hash {
     /// `work` has run out, or `None` at the end.
     pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {
         match &mut self.repr {
-            Repr::Listpack(_) => None,
+            Repr::Listpack(_) | Repr::Unindexed(_) => None,
             Repr::Table(table) => Arc::get_mut(table)?.defragment(from, work),
             Repr::Timed(timed) => match &mut **timed {
                 TimedHash::Listpack(_) => None,
@@ -86,19 +89,20 @@ impl Hash {
         }
     }
 
-    /// Moves a table that a clone shares to storage of its own, which [`Hash::defragment`] does not.
+    /// Moves what [`Hash::defragment`] and a clone leave in place: unindexed fields, and a table that
+    /// a clone shares.
     pub(crate) fn unshare(&mut self) {
-        if let Repr::Table(table) = &mut self.repr
-            && !table.is_unique()
-        {
-            Arc::make_mut(table).unshare();
+        match &mut self.repr {
+            Repr::Unindexed(fields) => *fields = Arc::new(Unindexed::clone(fields)),
+            Repr::Table(table) if !table.is_unique() => Arc::make_mut(table).unshare(),
+            _ => {}
         }
     }
 
     /// Estimates the memory that a clone does not share.
     pub(crate) fn cloned_bytes(&self) -> usize {
         let lists = || size_of::<Table<2>>() * 4 + self.len() / 64;
-        self.packed_bytes() + if self.is_timed() { lists() } else { 0 }
+        self.packed_bytes() + if matches!(self.repr, Repr::Timed(_)) { lists() } else { 0 }
     }
 
     /// Returns the number of fields, including expired ones.
@@ -106,6 +110,7 @@ impl Hash {
     pub fn len(&self) -> usize {
         match &self.repr {
             Repr::Listpack(entries) => entries.len(),
+            Repr::Unindexed(fields) => fields.len(),
             Repr::Table(table) => table.len(),
             Repr::Timed(timed) => timed.len(),
         }
@@ -127,27 +132,43 @@ impl Hash {
         Records::new(self)
     }
 
-    /// Returns whether the hash uses a representation that supports field TTLs.
+    /// Returns whether a field has a TTL, or the encoding is `listpackex`.
     #[inline]
     pub fn is_timed(&self) -> bool {
-        matches!(self.repr, Repr::Timed(_))
+        match &self.repr {
+            Repr::Unindexed(fields) => fields.is_timed(),
+            Repr::Timed(_) => true,
+            Repr::Listpack(_) | Repr::Table(_) => false,
+        }
+    }
+
+    /// Returns a field's value and expiration time, if the representation stores those.
+    fn get_with_deadline(&self, field: &Encoded<'_>) -> Option<(Element<'_>, Option<u64>)> {
+        match &self.repr {
+            Repr::Unindexed(fields) => {
+                fields.get(field).map(|record| (record.value, record.expire_time_ms))
+            }
+            Repr::Timed(timed) => timed.get(field),
+            Repr::Listpack(_) | Repr::Table(_) => None,
+        }
     }
 
     /// Returns the earliest expiration time of any field.
     #[inline]
     pub fn earliest_ms(&self) -> Option<u64> {
         match &self.repr {
+            Repr::Unindexed(fields) => fields.earliest_ms(),
             Repr::Timed(timed) => timed.earliest_ms(),
             _ => None,
         }
     }
 
-    /// Returns the size of the listpack in bytes, or 0 for a table.
+    /// Returns the size of the listpack in bytes, or 0 for a `hashtable`.
     #[inline]
     pub fn packed_bytes(&self) -> usize {
         match &self.repr {
             Repr::Listpack(entries) => entries.byte_len(),
-            Repr::Table(_) => 0,
+            Repr::Unindexed(_) | Repr::Table(_) => 0,
             Repr::Timed(timed) => match &**timed {
                 TimedHash::Listpack(entries) => entries.byte_len(),
                 TimedHash::Table(_) => 0,
@@ -155,7 +176,7 @@ impl Hash {
         }
     }
 
-    /// Converts to a table up front if a request sets more fields than a listpack may hold.
+    /// Converts to `hashtable` up front if a request sets more fields than a listpack may hold.
     pub fn convert_for_field_count(&mut self, fields: usize, limits: &HashLimits) {
         if fields > limits.entries_max {
             self.convert_to_hashtable(limits);
@@ -188,27 +209,34 @@ impl Hash {
     /// Sets a field and applies `expiry`. Returns true if the field is new.
     pub fn insert_with_expiry(
         &mut self,
-        field: &[u8],
-        value: &[u8],
+        field_text: &[u8],
+        value_text: &[u8],
         expiry: Expiry,
         limits: &HashLimits,
     ) -> bool {
-        if field.len().max(value.len()) > limits.value_bytes_max
-            || self.packed_bytes() + field.len() + value.len() > limits.packed_bytes_max
+        if field_text.len().max(value_text.len()) > limits.value_bytes_max
+            || self.packed_bytes() + field_text.len() + value_text.len() > limits.packed_bytes_max
         {
             self.convert_to_hashtable(limits);
         }
         if matches!(expiry, Expiry::At(_)) {
             self.convert_to_timed();
         }
-        let (field, value) = (Encoded::from_bytes(field), Encoded::from_bytes(value));
+        let (field, value) = (Encoded::from_bytes(field_text), Encoded::from_bytes(value_text));
         match &mut self.repr {
             Repr::Listpack(entries) => {
                 if let Some(range) = entries.find(&field) {
-                    entries.replace(range, &value);
+                    entries.replace_last(range, &value);
                     return false;
                 }
                 entries.push(&[field, value]);
+            }
+            Repr::Unindexed(fields) => {
+                if let Some(is_new) = Arc::make_mut(fields).put(&field, &value, expiry) {
+                    return is_new;
+                }
+                self.build_index();
+                return self.insert_with_expiry(field_text, value_text, expiry, limits);
             }
             Repr::Table(table) => {
                 let table = Arc::make_mut(table);
@@ -238,7 +266,7 @@ impl Hash {
     }
 
     /// Appends a field without changing the encoding, for loading. A listpack with TTLs expects
-    /// fields in expiration order. Returns false for a duplicate, which only a table detects.
+    /// fields in expiration order. Returns false for a duplicate, which a listpack does not detect.
     pub fn append_unchecked(
         &mut self,
         field: Element<'_>,
@@ -251,6 +279,14 @@ impl Hash {
         let entry = [field, value].map(Encoded::new);
         match &mut self.repr {
             Repr::Listpack(entries) => entries.push(&entry),
+            Repr::Unindexed(fields) => {
+                let expiry = expire_time_ms.map_or(Expiry::Clear, Expiry::At);
+                if let Some(is_new) = Arc::make_mut(fields).put(&entry[0], &entry[1], expiry) {
+                    return is_new;
+                }
+                self.build_index();
+                return self.append_unchecked(field, value, expire_time_ms);
+            }
             Repr::Table(table) => return Arc::make_mut(table).append(&entry),
             Repr::Timed(timed) => return timed.append_unchecked(&entry, expire_time_ms),
         }
@@ -259,10 +295,13 @@ impl Hash {
 
     /// Preallocates an empty hash for `fields` fields (table) or `bytes` bytes (listpack).
     pub fn reserve_for_load(&mut self, fields: usize, bytes: usize) {
+        if !super::unindexed::fits(fields, 0) {
+            self.build_index();
+        }
         match &mut self.repr {
             Repr::Listpack(entries) => entries.reserve(bytes),
             Repr::Table(table) => Arc::make_mut(table).reserve(fields),
-            Repr::Timed(_) => {}
+            Repr::Unindexed(_) | Repr::Timed(_) => {}
         }
     }
 
@@ -271,9 +310,16 @@ impl Hash {
         if expire_time_ms.is_some() {
             self.convert_to_timed();
         }
-        if let Repr::Timed(timed) = &mut self.repr {
-            timed.set_expire_time(&Encoded::from_bytes(field), expire_time_ms);
-            self.drop_unused_expiry_index();
+        let field = Encoded::from_bytes(field);
+        match &mut self.repr {
+            Repr::Unindexed(fields) => {
+                Arc::make_mut(fields).set_expire_time(&field, expire_time_ms)
+            }
+            Repr::Timed(timed) => {
+                timed.set_expire_time(&field, expire_time_ms);
+                self.drop_unused_expiry_index();
+            }
+            Repr::Listpack(_) | Repr::Table(_) => {}
         }
     }
 
@@ -285,6 +331,12 @@ impl Hash {
             Repr::Listpack(entries) => {
                 let Some(range) = entries.find(&field) else { return false };
                 entries.swap_remove(range);
+            }
+            Repr::Unindexed(fields) => {
+                if fields.get(&field).is_none() {
+                    return false;
+                }
+                Arc::make_mut(fields).remove(&field);
             }
             Repr::Table(table) => {
                 let Some(index) = table.find(&field) else { return false };
@@ -302,14 +354,18 @@ impl Hash {
 
     /// Removes a field if it has expired, and returns whether it did.
     pub fn remove_if_expired(&mut self, field: &[u8], now_ms: u64) -> bool {
-        let Repr::Timed(timed) = &self.repr else { return false };
-        let found = timed.get(&Encoded::from_bytes(field)).and_then(|(_, deadline)| deadline);
-        found.is_some_and(|at_ms| at_ms <= now_ms) && self.remove(field)
+        if !self.is_timed() {
+            return false;
+        }
+        let found = self.get_with_deadline(&Encoded::from_bytes(field));
+        found.and_then(|(_, deadline)| deadline).is_some_and(|at_ms| at_ms <= now_ms)
+            && self.remove(field)
     }
 
     /// Counts the expired fields, up to `limit`.
     pub fn expired_len(&self, now_ms: u64, limit: usize) -> usize {
         match &self.repr {
+            Repr::Unindexed(fields) => fields.count_expired(now_ms).min(limit),
             Repr::Timed(timed) => timed.count_expired(now_ms, limit),
             _ => 0,
         }
@@ -317,14 +373,22 @@ impl Hash {
 
     /// Returns the field with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
-        let Repr::Timed(timed) = &self.repr else { return None };
-        timed.first_expired(now_ms)
+        match &self.repr {
+            Repr::Unindexed(fields) => fields.first_expired(now_ms),
+            Repr::Timed(timed) => timed.first_expired(now_ms),
+            _ => None,
+        }
     }
 
     /// Removes up to `limit` expired fields, earliest first, and returns their number.
     pub fn remove_expired(&mut self, now_ms: u64, limit: usize) -> usize {
-        let Repr::Timed(timed) = &mut self.repr else { return 0 };
-        let removed = timed.remove_expired(now_ms, limit);
+        let removed = match &mut self.repr {
+            Repr::Unindexed(fields) if fields.is_timed() => {
+                Arc::make_mut(fields).remove_expired(now_ms, limit)
+            }
+            Repr::Timed(timed) => timed.remove_expired(now_ms, limit),
+            _ => 0,
+        };
         self.drop_unused_expiry_index();
         removed
     }
@@ -332,7 +396,7 @@ impl Hash {
     pub fn encoding(&self) -> Encoding {
         match &self.repr {
             Repr::Listpack(_) => Encoding::Listpack,
-            Repr::Table(_) => Encoding::Hashtable,
+            Repr::Unindexed(_) | Repr::Table(_) => Encoding::Hashtable,
             Repr::Timed(timed) => match &**timed {
                 TimedHash::Listpack(_) => Encoding::ListpackEx,
                 TimedHash::Table(_) => Encoding::Hashtable,
@@ -340,27 +404,35 @@ impl Hash {
         }
     }
 
-    /// Returns whether the hash is stored in a single buffer.
+    /// Returns whether the hash has one of the listpack encodings.
     pub fn is_listpack(&self) -> bool {
         self.encoding() != Encoding::Hashtable
     }
 
-    /// Converts to the table encoding. Also used to restore a hash that outgrew the limits and
+    /// Converts to the `hashtable` encoding. Also used to restore a hash that outgrew the limits and
     /// shrank again.
     pub fn convert_to_hashtable(&mut self, limits: &HashLimits) {
-        match &mut self.repr {
-            Repr::Listpack(entries) => {
-                let mut table = Table::new(limits.seed);
-                for pair in entries.iter() {
-                    table.push(&pair.map(Encoded::new));
-                }
-                self.repr = Repr::Table(Arc::new(table));
-            }
-            Repr::Table(_) => {}
-            Repr::Timed(timed) => {
-                timed.convert_to_hashtable(limits.seed);
-                self.drop_unused_expiry_index();
-            }
+        if self.is_listpack() {
+            self.refill(if super::unindexed::fits(self.len(), self.packed_bytes()) {
+                Repr::Unindexed(Arc::new(Unindexed::new(limits.seed)))
+            } else {
+                Repr::Table(Arc::new(Table::new(limits.seed)))
+            });
+        }
+    }
+
+    /// Converts an unindexed hash to a table.
+    fn build_index(&mut self) {
+        if let Repr::Unindexed(fields) = &self.repr {
+            self.refill(Repr::Table(Arc::new(Table::new(fields.seed()))));
+        }
+    }
+
+    /// Moves the fields to an empty representation.
+    fn refill(&mut self, repr: Repr) {
+        let old = core::mem::replace(self, Hash { repr });
+        for Record { field, value, expire_time_ms } in old.records() {
+            self.append_unchecked(field, value, expire_time_ms);
         }
     }
 
@@ -371,7 +443,7 @@ impl Hash {
             Repr::Table(table) => {
                 Repr::Timed(Box::new(TimedHash::from_table(Arc::unwrap_or_clone(table))))
             }
-            timed @ Repr::Timed(_) => timed,
+            repr @ (Repr::Unindexed(_) | Repr::Timed(_)) => repr,
         };
     }
 
@@ -388,18 +460,23 @@ impl Hash {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        let heap = match &self.repr {
+        match &self.repr {
             Repr::Listpack(entries) => entries.heap_bytes(),
+            Repr::Unindexed(fields) => size_of::<(usize, Unindexed)>() + fields.heap_bytes(),
             Repr::Table(table) => size_of::<Table<2>>() + table.heap_bytes(),
             Repr::Timed(timed) => timed.heap_bytes(),
-        };
-        size_of::<Hash>() + heap
+        }
     }
 
     /// An upper bound of the size of the RDB encoding.
     pub fn encoded_bytes(&self) -> usize {
         match &self.repr {
             Repr::Listpack(entries) => encoded_as_listpack(entries.byte_len(), 2 * entries.len()),
+            Repr::Unindexed(fields) => {
+                let deadline_count = if fields.is_timed() { self.len() } else { 0 };
+                encoded_as_strings(fields.byte_len(), 2 * self.len())
+                    + DEADLINE_BYTES * deadline_count
+            }
             Repr::Table(table) => table.encoded_bytes(),
             Repr::Timed(timed) => match &**timed {
                 TimedHash::Listpack(entries) => {
@@ -417,6 +494,7 @@ impl Hash {
     pub fn prefetch(&self) {
         match &self.repr {
             Repr::Listpack(entries) => entries.prefetch(),
+            Repr::Unindexed(fields) => prefetch_whole::<Unindexed>(fields),
             Repr::Table(table) => prefetch_whole::<Table<2>>(table),
             Repr::Timed(timed) => prefetch_whole(timed.as_ref()),
         }
@@ -434,6 +512,7 @@ impl Hash {
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
             Repr::Listpack(_) => 1,
+            Repr::Unindexed(fields) => fields.allocation_count(),
             Repr::Table(table) => table.allocation_count(),
             Repr::Timed(timed) => timed.allocation_count(),
         }

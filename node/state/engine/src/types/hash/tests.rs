@@ -33,6 +33,7 @@ fn value() -> impl Strategy<Value = Vec<u8>> {
         8 => any::<i64>().prop_map(|n| alloc::format!("{n}").into_bytes()),
         8 => prop::collection::vec(any::<u8>(), 0..65),
         1 => prop::collection::vec(any::<u8>(), 65..600),
+        1 => (any::<u8>(), 1000..9000usize).prop_map(|(byte, len)| alloc::vec![byte; len]),
     ]
 }
 
@@ -266,10 +267,68 @@ proptest! {
     }
 }
 
+/// Makes a step apply to one of a few fields.
+fn with_few_fields(mut step: TimedStep, field_count: u8) -> TimedStep {
+    if let TimedStep::Put(field, ..) | TimedStep::SetDeadline(field, _) | TimedStep::Remove(field) =
+        &mut step
+    {
+        *field =
+            alloc::vec![field.iter().fold(0, |sum, byte| byte.wrapping_add(sum)) % field_count];
+    }
+    step
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn index_is_not_observable(
+        steps in prop::collection::vec(timed_step(), 0..200),
+        field_count in prop_oneof![Just(3u8), Just(12), Just(60)],
+        entries_max in prop_oneof![Just(0usize), Just(2), Just(128)],
+    ) {
+        let limits = limits(entries_max);
+        let (mut hash, mut indexed) = (Hash::default(), Hash::default());
+        let mut model = TimedModel::new();
+        for step in steps {
+            let step = with_few_fields(step, field_count);
+            let (snapshot, mut old_model) = (hash.clone(), model.clone());
+            apply_timed(&mut hash, &mut model, step.clone(), &limits);
+            prop_assert_eq!(&timed_records(&snapshot), &old_model);
+            apply_timed(&mut indexed, &mut old_model, step, &limits);
+            indexed.build_index();
+            prop_assert!(hash.records().eq(indexed.records()));
+            let [observed, expected] = [&hash, &indexed].map(|hash| {
+                let expiry = (hash.earliest_ms(), hash.first_expired(25), hash.expired_len(25, 3));
+                (hash.encoding(), hash.is_timed(), hash.packed_bytes(), hash.at(25).len(), expiry)
+            });
+            prop_assert_eq!(observed, expected);
+        }
+        for (field, (value, deadline)) in &model {
+            prop_assert_eq!(hash.at(0).get(field), Some(Element::from_bytes(value)));
+            prop_assert_eq!(hash.at(0).expire_time_ms(field), Some(*deadline));
+        }
+    }
+}
+
+#[test]
+fn many_or_large_fields_get_an_index() {
+    for (len, value_len, is_indexed) in
+        [(32u8, 100, false), (33, 100, true), (1, 12_288, false), (2, 12_288, true)]
+    {
+        let mut hash = Hash::default();
+        // Overwriting a field needs no more room.
+        for field in (0..len).chain(0..len) {
+            hash.insert(&[field], &alloc::vec![b'x'; value_len], &limits(128));
+        }
+        assert_eq!(matches!(hash.repr, Repr::Table(_)), is_indexed, "{len} of {value_len} bytes");
+    }
+}
+
 /// A hash without TTLs pays nothing for the feature.
 #[test]
 fn ttl_support_adds_no_overhead_to_plain_hashes() {
-    assert_eq!(size_of::<Hash>(), size_of::<Entries<2>>());
+    assert_eq!(size_of::<Hash>(), 16);
     let limits = limits(1);
     let mut hash = Hash::default();
     for n in 0..1000u32 {

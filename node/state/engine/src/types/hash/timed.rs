@@ -1,4 +1,4 @@
-//! The two representations of a *timed* hash, one with field TTLs. A field's *deadline* is its
+//! The listpack and the table of a *timed* hash, one with field TTLs. A field's *deadline* is its
 //! expiration time in milliseconds since the Unix epoch.
 //!
 //! A small one is a listpack of triples: field, value and deadline (0 for none). As in Redis 7.4,
@@ -6,6 +6,7 @@
 //! and the order still depends only on the history. A large one is an ordinary table plus an
 //! [`ExpiryIndex`].
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::expiry_index::ExpiryIndex;
@@ -17,7 +18,7 @@ use crate::types::table::Table;
 #[derive(Clone, Debug)]
 pub(super) enum TimedHash {
     Listpack(Entries<3>),
-    Table(TimedTable),
+    Table(Box<TimedTable>),
 }
 
 /// A table and the expiration times of its entries.
@@ -40,7 +41,7 @@ impl TimedHash {
 
     /// Converts a table. No field has a TTL.
     pub fn from_table(table: Table<2>) -> TimedHash {
-        TimedHash::Table(TimedTable { table, expiry_index: ExpiryIndex::default() })
+        TimedHash::Table(Box::new(TimedTable { table, expiry_index: ExpiryIndex::default() }))
     }
 
     pub fn len(&self) -> usize {
@@ -84,7 +85,8 @@ impl TimedHash {
                 }
                 false
             }
-            TimedHash::Table(TimedTable { table, expiry_index }) => {
+            TimedHash::Table(timed) => {
+                let TimedTable { table, expiry_index } = &mut **timed;
                 let found = table.find(field);
                 let position = found.unwrap_or(table.len());
                 match found {
@@ -110,7 +112,8 @@ impl TimedHash {
             TimedHash::Listpack(entries) => {
                 insert_at_offset(entries, entries.byte_len(), &field, &value, expire_time_ms)
             }
-            TimedHash::Table(TimedTable { table, expiry_index }) => {
+            TimedHash::Table(timed) => {
+                let TimedTable { table, expiry_index } = &mut **timed;
                 if !table.append(entry) {
                     return false;
                 }
@@ -130,7 +133,8 @@ impl TimedHash {
                 entries.remove(range);
                 insert_sorted(entries, field, &Encoded::from_bytes(&value), expire_time_ms);
             }
-            TimedHash::Table(TimedTable { table, expiry_index }) => {
+            TimedHash::Table(timed) => {
+                let TimedTable { table, expiry_index } = &mut **timed;
                 if let Some(position) = table.find(field) {
                     expiry_index.set(position, expire_time_ms);
                 }
@@ -205,17 +209,6 @@ impl TimedHash {
         }
     }
 
-    pub fn convert_to_hashtable(&mut self, seed: [u8; 16]) {
-        let TimedHash::Listpack(entries) = self else { return };
-        let mut timed =
-            TimedTable { table: Table::new(seed), expiry_index: ExpiryIndex::default() };
-        for (position, [field, value, deadline]) in entries.iter().enumerate() {
-            timed.table.push(&[Encoded::new(field), Encoded::new(value)]);
-            timed.expiry_index.set(position, deadline_of(deadline));
-        }
-        *self = TimedHash::Table(timed);
-    }
-
     pub fn allocation_count(&self) -> usize {
         match self {
             TimedHash::Listpack(_) => 1,
@@ -231,7 +224,9 @@ impl TimedHash {
             + match self {
                 TimedHash::Listpack(entries) => entries.heap_bytes(),
                 TimedHash::Table(timed) => {
-                    timed.table.heap_bytes() + timed.expiry_index.heap_bytes()
+                    size_of::<TimedTable>()
+                        + timed.table.heap_bytes()
+                        + timed.expiry_index.heap_bytes()
                 }
             }
     }

@@ -13,14 +13,19 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::types::packed::{Element, Encoded, buffer, element, trailer_len};
+use quoris_types::size_class;
+
+use crate::types::packed::{Buffer, Element, Encoded, element, trailer_len};
+
+/// The size of a gap of at least this many bytes is stored in its first four.
+const LONG_GAP: u8 = u8::MAX;
 
 /// A sequence of elements, short enough that walking it is cheap.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Chunk {
-    bytes: Vec<u8>,
-    /// Offset of the first element. The bytes before it are the gap.
-    start_offset: u32,
+    bytes: Buffer,
+    /// The size of the gap in bytes, up to [`LONG_GAP`].
+    gap: u8,
     count: u32,
 }
 
@@ -43,7 +48,18 @@ impl Chunk {
     /// Returns the offset of the first element.
     #[inline]
     pub fn start_offset(&self) -> usize {
-        self.start_offset as usize
+        match (self.gap, self.bytes.first_chunk()) {
+            (LONG_GAP, Some(size)) => u32::from_le_bytes(*size) as usize,
+            (size, _) => size.into(),
+        }
+    }
+
+    #[inline]
+    fn set_start_offset(&mut self, offset: usize) {
+        self.gap = u8::try_from(offset).unwrap_or(LONG_GAP);
+        if self.gap == LONG_GAP {
+            self.bytes[..4].copy_from_slice(&(offset as u32).to_le_bytes());
+        }
     }
 
     /// Returns the offset after the last element.
@@ -111,10 +127,8 @@ impl Chunk {
     }
 
     pub fn push_back(&mut self, element: &Encoded<'_>) {
-        buffer::reserve(&mut self.bytes, stored_len(element));
-        element.append(&mut self.bytes);
-        let (trailer, len) = trailer(element.len());
-        self.bytes.extend_from_slice(&trailer[..len]);
+        let end = self.end_offset();
+        write(element, self.bytes.resize_range(end..end, stored_len(element)));
         self.count += 1;
     }
 
@@ -126,7 +140,7 @@ impl Chunk {
         }
         let start = self.start_offset() - size;
         write(element, &mut self.bytes[start..start + size]);
-        self.start_offset = start as u32;
+        self.set_start_offset(start);
         self.count += 1;
     }
 
@@ -136,14 +150,14 @@ impl Chunk {
             return self.push_front(element);
         }
         let size = stored_len(element);
-        write(element, buffer::resize_range(&mut self.bytes, offset..offset, size));
+        write(element, self.bytes.resize_range(offset..offset, size));
         self.count += 1;
     }
 
     /// Replaces the element that begins at `offset`.
     pub fn replace(&mut self, offset: usize, element: &Encoded<'_>) {
         let range = offset..self.next_offset(offset);
-        write(element, buffer::resize_range(&mut self.bytes, range, stored_len(element)));
+        write(element, self.bytes.resize_range(range, stored_len(element)));
     }
 
     /// Removes `count` elements starting at `index` and returns their size in bytes.
@@ -161,12 +175,12 @@ impl Chunk {
     fn remove_bytes(&mut self, range: Range<usize>, count: usize) {
         self.count -= count as u32;
         if range.start == self.start_offset() {
-            self.start_offset = range.end as u32;
+            self.set_start_offset(range.end);
             if self.start_offset() > self.bytes.len() / 2 {
                 self.close_gap();
             }
         } else {
-            buffer::resize_range(&mut self.bytes, range, 0);
+            self.bytes.resize_range(range, 0);
         }
     }
 
@@ -196,23 +210,24 @@ impl Chunk {
         self.bytes.truncate(write_offset);
         self.count -= match_offsets.len() as u32;
         if self.count > 0 {
-            buffer::shrink(&mut self.bytes);
+            self.bytes.shrink();
         }
         (match_offsets.len() * size, match_offsets.len())
     }
 
     /// Splits the chunk at `offset`, which must be the start of element `index`.
     pub fn split_off(&mut self, offset: usize, index: usize) -> Chunk {
-        let bytes = self.bytes.split_off(offset);
+        let bytes = Buffer::from(&self.bytes[offset..]);
+        self.bytes.truncate(offset);
         let count = self.count - index as u32;
         self.count = index as u32;
         self.shrink_to_fit();
-        Chunk { bytes, start_offset: 0, count }
+        Chunk { bytes, gap: 0, count }
     }
 
     /// Creates a chunk from `count` already encoded elements.
     pub fn from_packed(packed: &[u8], count: usize) -> Chunk {
-        Chunk { bytes: packed.to_vec(), start_offset: 0, count: count as u32 }
+        Chunk { bytes: packed.into(), gap: 0, count: count as u32 }
     }
 
     /// Returns the encoded elements from `index` on.
@@ -222,7 +237,6 @@ impl Chunk {
 
     /// Appends `count` already encoded elements.
     pub fn append_packed(&mut self, packed: &[u8], count: usize) {
-        buffer::reserve(&mut self.bytes, packed.len());
         self.bytes.extend_from_slice(packed);
         self.count += count as u32;
     }
@@ -239,16 +253,18 @@ impl Chunk {
     }
 
     fn close_gap(&mut self) {
-        self.bytes.drain(..self.start_offset as usize);
-        self.start_offset = 0;
-        buffer::shrink(&mut self.bytes);
+        let gap = 0..self.start_offset();
+        self.bytes.resize_range(gap, 0);
+        self.gap = 0;
     }
 
-    /// Makes the gap wide enough for `size` bytes, and an eighth of the elements to spare.
+    /// Makes the gap wide enough for `size` bytes, and gives it the rest of the size class.
     fn widen_gap(&mut self, size: usize) {
-        let extra = (size + self.byte_len() / 8).next_multiple_of(16) - self.start_offset();
-        buffer::resize_range(&mut self.bytes, 0..0, extra);
-        self.start_offset += extra as u32;
+        let gap = 0..self.start_offset();
+        let capacity = size_class(self.byte_len() + size).max(self.bytes.capacity());
+        let new_size = capacity.min(u32::MAX as usize) - self.byte_len();
+        self.bytes.resize_range(gap, new_size);
+        self.set_start_offset(new_size);
     }
 }
 

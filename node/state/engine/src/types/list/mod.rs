@@ -271,11 +271,10 @@ impl List {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        let heap = match &self.repr {
+        match &self.repr {
             Repr::Listpack(chunk) => chunk.heap_bytes(),
             Repr::Quicklist(chain) => size_of::<Chain>() + chain.heap_bytes(),
-        };
-        size_of::<List>() + heap
+        }
     }
 
     /// An upper bound of the size of the RDB encoding. Two nodes hold at least 8 KiB.

@@ -1,9 +1,8 @@
-//! A short sequence of entries in one buffer: the `listpack` encoding of hashes and sets.
+//! A short sequence of entries in one buffer, for small hashes and sets.
 
-use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::buffer;
+use super::buffer::{Buffer, Count};
 use super::element::{self, Element, Encoded};
 use super::search;
 use crate::types::prefetch;
@@ -12,14 +11,14 @@ use crate::types::prefetch;
 /// the buffer, so it must stay short.
 #[derive(Clone, Debug, Default)]
 pub(in crate::types) struct Entries<const WIDTH: usize> {
-    bytes: Vec<u8>,
-    count: u32,
+    bytes: Buffer,
+    count: Count,
 }
 
 impl<const WIDTH: usize> Entries<WIDTH> {
     #[inline]
     pub fn len(&self) -> usize {
-        self.count as usize
+        self.count.0 as usize
     }
 
     pub fn heap_bytes(&self) -> usize {
@@ -46,17 +45,13 @@ impl<const WIDTH: usize> Entries<WIDTH> {
     }
 
     pub fn reserve(&mut self, bytes: usize) {
-        buffer::reserve(&mut self.bytes, bytes);
+        self.bytes.reserve(bytes);
     }
 
     /// Appends an entry. Its key must not exist.
     #[inline]
     pub fn push(&mut self, entry: &[Encoded<'_>; WIDTH]) {
-        buffer::reserve(&mut self.bytes, entry.iter().map(Encoded::len).sum());
-        for encoded in entry {
-            encoded.append(&mut self.bytes);
-        }
-        self.count += 1;
+        self.insert(self.bytes.len(), entry);
     }
 
     /// Returns the encoded size of all entries.
@@ -66,26 +61,32 @@ impl<const WIDTH: usize> Entries<WIDTH> {
 
     /// Inserts an entry at byte `offset`. Its key must not exist.
     pub fn insert(&mut self, offset: usize, entry: &[Encoded<'_>; WIDTH]) {
+        self.overwrite(offset..offset, entry);
+        self.count.0 += 1;
+    }
+
+    /// Replaces an entry that [`Entries::find`] found.
+    #[inline]
+    pub fn overwrite(&mut self, range: Range<usize>, entry: &[Encoded<'_>; WIDTH]) {
         let size = entry.iter().map(Encoded::len).sum();
-        let mut buf = buffer::resize_range(&mut self.bytes, offset..offset, size);
+        let mut buf = self.bytes.resize_range(range, size);
         for encoded in entry {
             encoded.write(buf);
             buf = &mut buf[encoded.len()..];
         }
-        self.count += 1;
     }
 
     /// Removes an entry that [`Entries::find`] found, preserving the order of the others.
     pub fn remove(&mut self, range: Range<usize>) {
-        buffer::resize_range(&mut self.bytes, range, 0);
-        self.count -= 1;
+        self.bytes.resize_range(range, 0);
+        self.count.0 -= 1;
     }
 
-    /// Replaces what follows the key of an entry that [`Entries::find`] found.
-    pub fn replace(&mut self, range: Range<usize>, value: &Encoded<'_>) {
-        let key_size = element::size_of_first(&self.bytes[range.clone()]);
-        let value_range = range.start + key_size..range.end;
-        value.write(buffer::resize_range(&mut self.bytes, value_range, value.len()));
+    /// Replaces the last element of an entry that [`Entries::find`] found.
+    pub fn replace_last(&mut self, range: Range<usize>, last: &Encoded<'_>) {
+        let skip = |offset, _| offset + element::size_of_first(&self.bytes[offset..]);
+        let start = (1..WIDTH).fold(range.start, skip);
+        last.write(self.bytes.resize_range(start..range.end, last.len()));
     }
 
     /// Removes an entry that [`Entries::find`] found and replaces it with the last one.
@@ -102,8 +103,8 @@ impl<const WIDTH: usize> Entries<WIDTH> {
         let last_entry_size = self.bytes.len() - last;
         self.bytes[range.start..].rotate_right(last_entry_size);
         let gap = range.start + last_entry_size..range.start + last_entry_size + size;
-        buffer::resize_range(&mut self.bytes, gap, 0);
-        self.count -= 1;
+        self.bytes.resize_range(gap, 0);
+        self.count.0 -= 1;
     }
 
     /// Returns the byte range of the entry at `index`.

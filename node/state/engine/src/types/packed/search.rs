@@ -18,7 +18,7 @@ pub(super) fn find<const WIDTH: usize>(bytes: &[u8], key: &Encoded<'_>) -> Optio
         let rest = &bytes[offset..];
         let Some(shape) = Shape::<WIDTH>::of_first_entry(rest) else {
             let end = offset + entry_size::<WIDTH>(rest);
-            if key.is_prefix_of(rest) {
+            if needle.may_be_prefix_of(rest) && key.is_prefix_of(rest) {
                 return Some(offset..end);
             }
             offset = end;

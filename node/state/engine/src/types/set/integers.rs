@@ -2,81 +2,81 @@
 //!
 //! Lookup is a linear scan that the compiler vectorizes, so the vector must stay short.
 
-use alloc::vec::Vec;
+use crate::types::packed::Buffer;
 
-/// A short sequence of distinct integers.
-#[derive(Clone, Debug)]
-pub(super) enum Integers {
-    /// Two bytes each.
-    Narrow(Vec<i16>),
-    /// Four bytes each.
-    Medium(Vec<i32>),
-    /// Eight bytes each.
-    Wide(Vec<i64>),
+/// The number of integers that a lookup compares without a branch.
+const BLOCK_LEN: usize = 32;
+
+/// A short sequence of distinct, little-endian integers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Integers {
+    bytes: Buffer,
+    width: Width,
 }
 
-/// Runs the same code on a vector of any width.
-macro_rules! with {
-    ($integers:expr, $vector:ident => $body:expr) => {
-        match $integers {
-            Integers::Narrow($vector) => $body,
-            Integers::Medium($vector) => $body,
-            Integers::Wide($vector) => $body,
+/// Bytes per integer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Width {
+    #[default]
+    Narrow = 2,
+    Medium = 4,
+    Wide = 8,
+}
+
+impl Width {
+    fn of(value: i64) -> Width {
+        match value {
+            -0x8000..0x8000 => Width::Narrow,
+            -0x8000_0000..0x8000_0000 => Width::Medium,
+            _ => Width::Wide,
         }
-    };
-}
-
-impl Default for Integers {
-    fn default() -> Self {
-        Integers::Narrow(Vec::new())
     }
 }
 
-#[expect(clippy::useless_conversion, reason = "the same code serves all widths")]
 impl Integers {
     #[inline]
     pub fn len(&self) -> usize {
-        with!(self, vector => vector.len())
+        self.bytes.len() >> (self.width as usize).trailing_zeros()
     }
 
     #[inline]
     pub fn get(&self, index: usize) -> i64 {
-        with!(self, vector => vector[index].into())
-    }
-
-    #[inline]
-    pub fn contains(&self, value: i64) -> bool {
-        with!(self, vector => value.try_into().is_ok_and(|value| vector.contains(&value)))
+        match self.width {
+            Width::Narrow => i16::from_le_bytes(self.bytes.as_chunks().0[index]).into(),
+            Width::Medium => i32::from_le_bytes(self.bytes.as_chunks().0[index]).into(),
+            Width::Wide => i64::from_le_bytes(self.bytes.as_chunks().0[index]),
+        }
     }
 
     /// Returns the index of `value`.
+    #[inline]
     pub fn find(&self, value: i64) -> Option<usize> {
-        fn find<T: TryFrom<i64> + PartialEq>(vector: &[T], value: i64) -> Option<usize> {
-            let value = T::try_from(value).ok()?;
-            vector.iter().position(|found| *found == value)
+        match self.width {
+            Width::Narrow => find(&self.bytes, value.try_into().ok()?, i16::from_le_bytes),
+            Width::Medium => find(&self.bytes, value.try_into().ok()?, i32::from_le_bytes),
+            Width::Wide => find(&self.bytes, value, i64::from_le_bytes),
         }
-        with!(self, vector => find(vector, value))
     }
 
     /// Appends an integer that must not be present.
     pub fn push(&mut self, value: i64) {
-        self.widen_for(value);
-        with!(self, vector => {
-            if vector.len() == vector.capacity() {
-                vector.reserve_exact(vector.len() / 8 + 4);
-            }
-            vector.push(value.try_into().expect("the vector was widened for this value"));
-        });
+        let width = Width::of(value);
+        if width > self.width {
+            let mut wider = Integers { bytes: Buffer::default(), width };
+            wider.bytes.reserve((self.len() + 1) * width as usize);
+            self.iter().for_each(|old| wider.push(old));
+            *self = wider;
+        }
+        self.bytes.extend_from_slice(&value.to_le_bytes()[..self.width as usize]);
     }
 
     /// Removes the integer at `index` and replaces it with the last one.
     pub fn swap_remove(&mut self, index: usize) {
-        with!(self, vector => {
-            vector.swap_remove(index);
-            if vector.capacity() > 2 * vector.len() + 32 {
-                vector.shrink_to(vector.len());
-            }
-        });
+        let width = self.width as usize;
+        let last = self.bytes.len() - width;
+        self.bytes.copy_within(last.., index * width);
+        self.bytes.truncate(last);
+        self.bytes.shrink();
     }
 
     pub fn iter(&self) -> impl Iterator<Item = i64> {
@@ -84,24 +84,26 @@ impl Integers {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        with!(self, vector => vector.capacity() * size_of_val(&vector.first().copied().unwrap_or(0)))
+        self.bytes.capacity()
     }
 
     /// An upper bound of their size as packed elements, which have a header byte.
     pub fn packed_bytes(&self) -> usize {
-        with!(self, vector => size_of_val(&vector[..]) + vector.len())
+        self.bytes.len() + self.len()
     }
+}
 
-    fn widen_for(&mut self, value: i64) {
-        match self {
-            Integers::Wide(_) => {}
-            Integers::Narrow(_) if i16::try_from(value).is_ok() => {}
-            Integers::Narrow(_) | Integers::Medium(_) if i32::try_from(value).is_ok() => {
-                if let Integers::Narrow(narrow) = self {
-                    *self = Integers::Medium(narrow.iter().map(|&old| old.into()).collect());
-                }
-            }
-            _ => *self = Integers::Wide(self.iter().collect()),
-        }
-    }
+#[inline]
+fn find<T: Copy + Eq, const WIDTH: usize>(
+    bytes: &[u8],
+    value: T,
+    decode: impl Fn([u8; WIDTH]) -> T,
+) -> Option<usize> {
+    let integers = bytes.as_chunks::<WIDTH>().0;
+    let is_match = |integer: &[u8; WIDTH]| decode(*integer) == value;
+    let has_match = |block: &[[u8; WIDTH]; BLOCK_LEN]| {
+        block.iter().fold(false, |found, integer| found | is_match(integer))
+    };
+    let skipped = BLOCK_LEN * integers.as_chunks().0.iter().take_while(|it| !has_match(it)).count();
+    integers[skipped..].iter().position(is_match).map(|index| skipped + index)
 }

@@ -1,10 +1,10 @@
 //! The set type: unique members in insertion order.
 //!
 //! A small set of integers is a vector (`intset`), and any other small set is one buffer of encoded
-//! members (`listpack`); both are searched linearly. A larger set is a
-//! [`Table`](super::table::Table). All three keep the same order: a new member is appended, and a
-//! removed one is replaced by the last. The order therefore depends only on the history, and
-//! inserting in iteration order reproduces it.
+//! members (`listpack`); both are searched linearly. A `hashtable` is a
+//! [`Table`](super::table::Table), or the same buffer while it is [`unindexed`]. All keep the same
+//! order: a new member is appended, and a removed one is replaced by the last. The order therefore
+//! depends only on the history, and inserting in iteration order reproduces it.
 //!
 //! A set with member TTLs is called *timed*. It is always a table plus an expiry index, so other
 //! sets pay nothing for the feature. A member's *deadline* is its expiration time in milliseconds
@@ -25,6 +25,7 @@ use super::encoding::Encoding;
 use super::packed::{Element, Encoded, Entries};
 use super::size::{DEADLINE_BYTES, encoded_as_strings};
 use super::table::LookupPrefetch;
+use super::unindexed;
 use crate::settings::Settings;
 use crate::types::{KeyHasher, prefetch_whole};
 use crate::work::WorkBudget;
@@ -66,6 +67,8 @@ pub struct Set {
 enum Repr {
     Integers(Integers),
     Listpack(Entries<1>),
+    /// Reported as `hashtable`.
+    Unindexed(Entries<1>),
     Table(Box<SetTable>),
 }
 
@@ -88,7 +91,7 @@ impl Set {
     pub fn len(&self) -> usize {
         match &self.repr {
             Repr::Integers(integers) => integers.len(),
-            Repr::Listpack(entries) => entries.len(),
+            Repr::Listpack(entries) | Repr::Unindexed(entries) => entries.len(),
             Repr::Table(set_table) => set_table.table.len(),
         }
     }
@@ -114,10 +117,12 @@ impl Set {
     pub fn contains_element(&self, member: Element<'_>) -> bool {
         match &self.repr {
             Repr::Integers(integers) => match member {
-                Element::Integer(value) => integers.contains(value),
+                Element::Integer(value) => integers.find(value).is_some(),
                 Element::Bytes(_) => false,
             },
-            Repr::Listpack(entries) => entries.find(&Encoded::new(member)).is_some(),
+            Repr::Listpack(entries) | Repr::Unindexed(entries) => {
+                entries.find(&Encoded::new(member)).is_some()
+            }
             Repr::Table(set_table) => set_table.table.find(&Encoded::new(member)).is_some(),
         }
     }
@@ -127,7 +132,9 @@ impl Set {
     pub fn member(&self, index: usize) -> Element<'_> {
         let [member] = match &self.repr {
             Repr::Integers(integers) => [Element::Integer(integers.get(index))],
-            Repr::Listpack(entries) => entries.decode(entries.range_of(index)),
+            Repr::Listpack(entries) | Repr::Unindexed(entries) => {
+                entries.decode(entries.range_of(index))
+            }
             Repr::Table(set_table) => set_table.table.get(index),
         };
         member
@@ -139,7 +146,7 @@ impl Set {
         indexes: impl Iterator<Item = usize> + 'a,
     ) -> impl Iterator<Item = Element<'a>> {
         let collected: Vec<_> = match &self.repr {
-            Repr::Listpack(_) => self.iter().collect(),
+            Repr::Listpack(_) | Repr::Unindexed(_) => self.iter().collect(),
             Repr::Integers(_) | Repr::Table(_) => Vec::new(),
         };
         indexes
@@ -158,6 +165,7 @@ impl Set {
         }
         self.convert_for_member(member, limits);
         let encoded = Encoded::new(member);
+        self.index_unless_fits(1, encoded.len(), limits);
         match &mut self.repr {
             Repr::Integers(integers) => {
                 let Element::Integer(value) = member else {
@@ -165,7 +173,7 @@ impl Set {
                 };
                 integers.push(value);
             }
-            Repr::Listpack(entries) => entries.push(&[encoded]),
+            Repr::Listpack(entries) | Repr::Unindexed(entries) => entries.push(&[encoded]),
             Repr::Table(set_table) => set_table.table.push(&[encoded]),
         }
         true
@@ -174,7 +182,9 @@ impl Set {
     /// Appends a member, for loading. Returns false for a duplicate, which a listpack does not
     /// detect.
     pub fn append_unchecked(&mut self, member: Element<'_>, limits: &SetLimits) -> bool {
-        if let Repr::Listpack(entries) = &mut self.repr {
+        if let Repr::Listpack(entries) = &mut self.repr
+            && entries.byte_len() + Encoded::new(member).len() <= limits.packed_bytes_max
+        {
             entries.push(&[Encoded::new(member)]);
             return true;
         }
@@ -182,9 +192,10 @@ impl Set {
     }
 
     /// Preallocates an empty set for `members` members (table) or `bytes` bytes (listpack).
-    pub fn reserve(&mut self, members: usize, bytes: usize) {
+    pub fn reserve(&mut self, members: usize, bytes: usize, limits: &SetLimits) {
+        self.index_unless_fits(members, 0, limits);
         match &mut self.repr {
-            Repr::Integers(_) => {}
+            Repr::Integers(_) | Repr::Unindexed(_) => {}
             Repr::Listpack(entries) => entries.reserve(bytes),
             Repr::Table(set_table) => set_table.table.reserve(members),
         }
@@ -199,7 +210,7 @@ impl Set {
                 let Some(index) = integers.find(value) else { return false };
                 integers.swap_remove(index);
             }
-            Repr::Listpack(entries) => {
+            Repr::Listpack(entries) | Repr::Unindexed(entries) => {
                 let Some(range) = entries.find(&Encoded::new(member)) else { return false };
                 entries.swap_remove(range);
             }
@@ -216,7 +227,9 @@ impl Set {
     pub fn swap_remove(&mut self, index: usize) {
         match &mut self.repr {
             Repr::Integers(integers) => integers.swap_remove(index),
-            Repr::Listpack(entries) => entries.swap_remove(entries.range_of(index)),
+            Repr::Listpack(entries) | Repr::Unindexed(entries) => {
+                entries.swap_remove(entries.range_of(index))
+            }
             Repr::Table(set_table) => set_table.swap_remove(index),
         }
     }
@@ -286,7 +299,9 @@ impl Set {
     pub fn iter(&self) -> impl Iterator<Item = Element<'_>> {
         let (integers, listpack, table) = match &self.repr {
             Repr::Integers(integers) => (Some(integers.iter()), None, None),
-            Repr::Listpack(entries) => (None, Some(entries.iter()), None),
+            Repr::Listpack(entries) | Repr::Unindexed(entries) => {
+                (None, Some(entries.iter()), None)
+            }
             Repr::Table(set_table) => (None, None, Some(set_table.table.iter())),
         };
         let integers = integers.into_iter().flatten().map(Element::Integer);
@@ -299,6 +314,7 @@ impl Set {
         match &self.repr {
             Repr::Integers(_) => Encoding::Intset,
             Repr::Listpack(_) => Encoding::Listpack,
+            Repr::Unindexed(_) => Encoding::Hashtable,
             Repr::Table(set_table) => set_table.encoding,
         }
     }
@@ -308,7 +324,7 @@ impl Set {
     pub fn convert_to(&mut self, encoding: Encoding, limits: &SetLimits) {
         match (encoding, self.encoding()) {
             (Encoding::Listpack, Encoding::Intset) => self.convert_to_listpack(),
-            (Encoding::Hashtable, _) => self.convert_to_table(Encoding::Hashtable, limits.seed),
+            (Encoding::Hashtable, _) => self.convert_to_hashtable(limits),
             _ => {}
         }
     }
@@ -327,7 +343,7 @@ impl Set {
         }
     }
 
-    /// Converts to a table up front if a request adds more members than the current encoding
+    /// Converts to `hashtable` up front if a request adds more members than the current encoding
     /// allows. `first` is the request's first member, and `added` its member count.
     pub fn convert_for_request(&mut self, first: &[u8], added: usize, limits: &SetLimits) {
         let starts_as_listpack =
@@ -339,24 +355,25 @@ impl Set {
             _ => return,
         };
         if added > limit {
-            self.convert_to_table(Encoding::Hashtable, limits.seed);
+            self.convert_to_hashtable(limits);
         }
     }
 
     pub fn memory_bytes(&self) -> usize {
-        let heap = match &self.repr {
+        match &self.repr {
             Repr::Integers(integers) => integers.heap_bytes(),
-            Repr::Listpack(entries) => entries.heap_bytes(),
+            Repr::Listpack(entries) | Repr::Unindexed(entries) => entries.heap_bytes(),
             Repr::Table(set_table) => set_table.heap_bytes(),
-        };
-        size_of::<Set>() + heap
+        }
     }
 
     /// An upper bound of the size of the RDB encoding.
     pub fn encoded_bytes(&self) -> usize {
         match &self.repr {
             Repr::Integers(integers) => encoded_as_strings(integers.packed_bytes(), self.len()),
-            Repr::Listpack(entries) => encoded_as_strings(entries.byte_len(), self.len()),
+            Repr::Listpack(entries) | Repr::Unindexed(entries) => {
+                encoded_as_strings(entries.byte_len(), self.len())
+            }
             Repr::Table(set_table) => {
                 let deadline_count = if set_table.is_timed() { self.len() } else { 0 };
                 set_table.table.encoded_bytes() + DEADLINE_BYTES * deadline_count
@@ -369,7 +386,7 @@ impl Set {
     pub fn prefetch(&self) {
         match &self.repr {
             Repr::Integers(_) => {}
-            Repr::Listpack(entries) => entries.prefetch(),
+            Repr::Listpack(entries) | Repr::Unindexed(entries) => entries.prefetch(),
             Repr::Table(set_table) => prefetch_whole(set_table.as_ref()),
         }
     }
@@ -387,7 +404,7 @@ impl Set {
 
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
-            Repr::Integers(_) | Repr::Listpack(_) => 1,
+            Repr::Integers(_) | Repr::Listpack(_) | Repr::Unindexed(_) => 1,
             Repr::Table(set_table) => set_table.allocation_count(),
         }
     }
@@ -400,7 +417,7 @@ impl Set {
         match self.encoding() {
             Encoding::Intset if is_integer => {
                 if len > limits.integers_max {
-                    self.convert_to_table(Encoding::Hashtable, limits.seed);
+                    self.convert_to_hashtable(limits);
                 } else if len > LINEAR_SEARCH_MAX {
                     self.convert_to_table(Encoding::Intset, limits.seed);
                 }
@@ -411,7 +428,7 @@ impl Set {
                 self.convert_to_listpack();
             }
             Encoding::Listpack if fits_listpack => {}
-            _ => self.convert_to_table(Encoding::Hashtable, limits.seed),
+            _ => self.convert_to_hashtable(limits),
         }
     }
 
@@ -446,12 +463,37 @@ impl Set {
         self.iter().map(Element::len).max().unwrap_or(0)
     }
 
-    fn convert_to_listpack(&mut self) {
+    fn to_entries(&self) -> Entries<1> {
         let mut entries = Entries::default();
         for member in self.iter() {
             entries.push(&[Encoded::new(member)]);
         }
-        self.repr = Repr::Listpack(entries);
+        entries
+    }
+
+    fn convert_to_listpack(&mut self) {
+        self.repr = Repr::Listpack(self.to_entries());
+    }
+
+    fn convert_to_hashtable(&mut self, limits: &SetLimits) {
+        match self.repr {
+            Repr::Unindexed(_) => {}
+            Repr::Integers(_) | Repr::Listpack(_)
+                if unindexed::fits(self.len(), self.packed_bytes()) =>
+            {
+                self.repr = Repr::Unindexed(self.to_entries());
+            }
+            _ => self.convert_to_table(Encoding::Hashtable, limits.seed),
+        }
+    }
+
+    /// Converts an unindexed set to a table if it has no room for `members` more of `bytes` in total.
+    fn index_unless_fits(&mut self, members: usize, bytes: usize, limits: &SetLimits) {
+        if let Repr::Unindexed(entries) = &self.repr
+            && !unindexed::fits(entries.len() + members, entries.byte_len() + bytes)
+        {
+            self.convert_to_table(Encoding::Hashtable, limits.seed);
+        }
     }
 
     fn convert_to_table(&mut self, reported_encoding: Encoding, seed: [u8; 16]) {

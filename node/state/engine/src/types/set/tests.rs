@@ -115,6 +115,63 @@ proptest! {
     }
 }
 
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn index_is_not_observable(steps in prop::collection::vec(step(200), 0..150)) {
+        let (mut set, mut indexed, mut model) = (Set::default(), Set::default(), Vec::new());
+        for (i, step) in steps.into_iter().enumerate() {
+            apply(&mut indexed, &mut model.clone(), step.clone());
+            apply(&mut set, &mut model, step);
+            if i % 20 == 19 {
+                set.convert_to_listpack_if_small(&limits());
+                indexed.convert_to_listpack_if_small(&limits());
+            }
+            indexed.index_unless_fits(unindexed::LEN_MAX + 1, 0, &limits());
+            prop_assert_eq!(&members(&set), &model);
+            prop_assert!(set.records().eq(indexed.records()));
+            let [observed, expected] = [&set, &indexed].map(|set| {
+                let would_convert = set.would_convert(Element::Bytes(b"new"), &limits());
+                (set.encoding(), set.packed_bytes(), would_convert)
+            });
+            prop_assert_eq!(observed, expected);
+        }
+    }
+}
+
+/// Uses enough integers for several blocks of the search, in each width.
+#[test]
+fn integers_are_found_after_widening() {
+    let limits = SetLimits { integers_max: 512, ..limits() };
+    let (mut set, mut model) = (Set::default(), Vec::new());
+    for bound in [i16::MAX.into(), i32::MAX.into(), i64::MAX] {
+        for value in (0..40).flat_map(|n| [bound - n, -bound - 1 + n]) {
+            assert!(set.insert(Element::Integer(value), &limits));
+            model.push(value);
+        }
+        for index in [70, 33, 0] {
+            assert!(set.remove(format!("{}", model.swap_remove(index)).as_bytes()));
+        }
+        assert!(set.iter().eq(model.iter().copied().map(Element::Integer)));
+        assert!(model.iter().all(|value| set.contains_element(Element::Integer(*value))));
+        assert!(!set.contains(b"0") && set.encoding() == Encoding::Intset);
+    }
+}
+
+#[test]
+fn many_or_large_members_get_an_index() {
+    for (len, member_len, is_indexed) in
+        [(32u8, 100, false), (33, 100, true), (1, 10_000, false), (2, 10_000, true)]
+    {
+        let mut set = Set::default();
+        for byte in 0..len {
+            set.insert(Element::Bytes(&alloc::vec![byte; member_len]), &limits());
+        }
+        assert_eq!(matches!(set.repr, Repr::Table(_)), is_indexed, "{len} of {member_len} bytes");
+    }
+}
+
 #[test]
 fn limits_determine_encoding() {
     let numbers = |n: usize| (0..n).map(|n| format!("{n}")).collect::<Vec<_>>();

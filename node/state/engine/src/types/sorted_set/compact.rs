@@ -1,120 +1,182 @@
-//! The compact representation of a small sorted set, reported as `listpack`: one byte buffer in
-//! sorted order.
+//! The compact representation of a small sorted set: one byte buffer in sorted order.
 //!
 //! ```text
-//! ┌───────────┬────────────┬─────────┐
-//! │ score  8  │ length  1  │ member  │  …  next element
-//! └───────────┴────────────┴─────────┘
+//! ┌────────┬──────────────────┬───────────────┬────────┐
+//! │ head 1 │ length 0, 1 or 2 │ score  1 to 8 │ member │  …  next element
+//! └────────┴──────────────────┴───────────────┴────────┘
+//!
+//! head   sssmmmmm   s: the size of the score less 1
+//!                   m: the length of the member, or 30 or 31 if it follows in one or two bytes
 //! ```
 //!
-//! The score is a little-endian double. A member longer than 255 bytes converts the set to the
-//! large representation first.
+//! The score is a big-endian double without its trailing zero bytes, so an integer below 8,192
+//! takes at most three bytes.
 
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use super::tree::SortKey;
-use crate::types::packed::buffer;
+use crate::types::packed::{Buffer, Count};
 
-const HEADER_BYTES: usize = 9;
+const LENGTH_BITS: u32 = 5;
+const ONE_BYTE_LENGTH: u8 = 30;
+const TWO_BYTE_LENGTH: u8 = 31;
 
-/// The longest member that this form can hold, in bytes.
-pub const MEMBER_BYTES_MAX: usize = 255;
+/// The least that an element takes in addition to its member.
+const OVERHEAD_BYTES_MIN: usize = 2;
+/// What an element counts toward [`Compact::nominal_bytes`] in addition to its member.
+const NOMINAL_OVERHEAD_BYTES: usize = 9;
 
-/// A small sorted set.
+/// A small sorted set, whose members are shorter than 64 KiB.
 #[derive(Clone, Debug, Default)]
 pub struct Compact {
-    bytes: Vec<u8>,
-    len: usize,
+    bytes: Buffer,
+    len: Count,
 }
 
 impl Compact {
     pub fn len(&self) -> usize {
-        self.len
+        self.len.0 as usize
     }
 
     /// The elements in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], f64)> {
-        let mut unread = &self.bytes[..];
-        core::iter::from_fn(move || {
-            let ([score @ .., length], rest) = unread.split_first_chunk::<HEADER_BYTES>()?;
-            let (member, rest) = rest.split_at(*length as usize);
-            unread = rest;
-            Some((member, f64::from_le_bytes(*score)))
-        })
+        self.located().map(|(_, element)| (element.member, element.score))
     }
 
     /// The elements from `rank` down to the least.
     pub fn descend(&self, rank: usize) -> impl Iterator<Item = (&[u8], f64)> {
-        let mut elements: Vec<_> = self.iter().take(rank + 1).collect();
-        elements.reverse();
-        elements.into_iter()
+        let elements: Vec<_> = self.iter().take(rank + 1).collect();
+        elements.into_iter().rev()
     }
 
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         self.iter().find(|(found, _)| *found == member).map(|(_, score)| score)
     }
 
-    /// Inserts a new element at its sorted position.
-    pub fn insert(&mut self, sort_key: &SortKey<'_>) {
-        let mut offset = 0;
-        for (member, score) in self.iter() {
-            if (score, member) > (sort_key.score, sort_key.member) {
-                break;
+    /// Inserts a member or updates its score. Returns the old score.
+    pub fn insert(&mut self, sort_key: &SortKey<'_>) -> Option<f64> {
+        let old = self.find(sort_key.member);
+        if let Some((range, score)) = &old {
+            if *score == sort_key.score {
+                return Some(*score);
             }
-            offset += HEADER_BYTES + member.len();
+            self.remove_bytes(range.clone(), 1);
         }
-        let insert_range = offset..offset;
-        let header = sort_key.score.to_le_bytes();
-        let length =
-            u8::try_from(sort_key.member.len()).expect("compact members are at most 255 bytes");
-        let element = header.into_iter().chain([length]).chain(sort_key.member.iter().copied());
-        self.bytes.splice(insert_range, element);
-        self.len += 1;
+        let follows = |(_, element): &(Range<usize>, SortKey<'_>)| {
+            (element.score, element.member) > (sort_key.score, sort_key.member)
+        };
+        let next = self.located().find(follows);
+        self.insert_at(next.map_or(self.bytes.len(), |(range, _)| range.start), sort_key);
+        old.map(|(_, score)| score)
     }
 
-    /// Preallocates for `members` members of `bytes` bytes in total.
+    /// Preallocates the least that `members` members of `bytes` bytes in total take.
     pub fn reserve(&mut self, members: usize, bytes: usize) {
-        buffer::reserve(&mut self.bytes, members * HEADER_BYTES + bytes);
+        self.bytes.reserve(members * OVERHEAD_BYTES_MIN + bytes);
     }
 
     /// Appends an element that sorts last.
     pub fn append(&mut self, sort_key: &SortKey<'_>) {
-        let length =
-            u8::try_from(sort_key.member.len()).expect("compact members are at most 255 bytes");
-        buffer::reserve(&mut self.bytes, HEADER_BYTES + sort_key.member.len());
-        self.bytes.extend_from_slice(&sort_key.score.to_le_bytes());
-        self.bytes.push(length);
-        self.bytes.extend_from_slice(sort_key.member);
-        self.len += 1;
+        self.insert_at(self.bytes.len(), sort_key);
     }
 
     /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        let mut end = 0;
-        let (_, score) = self.iter().find(|(found, _)| {
-            end += HEADER_BYTES + found.len();
-            *found == member
-        })?;
-        self.bytes.drain(end - HEADER_BYTES - member.len()..end);
-        self.len -= 1;
+        let (range, score) = self.find(member)?;
+        self.remove_bytes(range, 1);
         Some(score)
     }
 
     /// Removes the elements of ranks `first..end`.
     pub fn remove_ranks(&mut self, first: usize, end: usize) {
-        let offset_of_rank = |ranks: usize| {
-            self.iter().take(ranks).map(|(member, _)| HEADER_BYTES + member.len()).sum::<usize>()
-        };
-        let range = offset_of_rank(first)..offset_of_rank(end);
-        self.bytes.drain(range);
-        self.len -= end - first;
+        let ranges = self.located().take(end).skip(first).map(|(range, _)| range);
+        if let Some(range) = ranges.reduce(|earlier, later| earlier.start..later.end) {
+            self.remove_bytes(range, end - first);
+        }
     }
 
     pub fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
-    pub fn memory_bytes(&self) -> usize {
-        size_of::<Compact>() + self.bytes.capacity()
+    /// The size that limits the `listpack` encoding. It is part of the meaning of the log, so it
+    /// does not follow the layout. Visits every element.
+    pub fn nominal_bytes(&self) -> usize {
+        self.iter().map(|(member, _)| NOMINAL_OVERHEAD_BYTES + member.len()).sum()
     }
+
+    /// An upper bound of [`Compact::nominal_bytes`], in constant time.
+    pub fn nominal_bytes_max(&self) -> usize {
+        self.byte_len() + (NOMINAL_OVERHEAD_BYTES - OVERHEAD_BYTES_MIN) * self.len()
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        self.bytes.capacity()
+    }
+
+    /// Iterates over the elements with their byte ranges.
+    #[inline]
+    fn located(&self) -> impl Iterator<Item = (Range<usize>, SortKey<'_>)> {
+        let mut unread = &self.bytes[..];
+        let len = unread.len();
+        core::iter::from_fn(move || {
+            let start = len - unread.len();
+            let (element, rest) = decode_first(unread)?;
+            unread = rest;
+            Some((start..len - rest.len(), element))
+        })
+    }
+
+    /// Returns the byte range and the score of a member.
+    fn find(&self, member: &[u8]) -> Option<(Range<usize>, f64)> {
+        let (range, element) = self.located().find(|(_, element)| element.member == member)?;
+        Some((range, element.score))
+    }
+
+    fn insert_at(&mut self, offset: usize, sort_key: &SortKey<'_>) {
+        let SortKey { score, member } = *sort_key;
+        let member_len = u16::try_from(member.len()).expect("compact members are below 64 KiB");
+        let (length_code, length_size) = match u8::try_from(member_len) {
+            Ok(len @ ..ONE_BYTE_LENGTH) => (len, 0),
+            Ok(_) => (ONE_BYTE_LENGTH, 1),
+            Err(_) => (TWO_BYTE_LENGTH, 2),
+        };
+        let score_size = 8 - (score.to_bits().trailing_zeros() as usize / 8).min(7);
+        let head = (score_size as u8 - 1) << LENGTH_BITS | length_code;
+        let size = 1 + length_size + score_size + member.len();
+        let mut unwritten = self.bytes.resize_range(offset..offset, size);
+        let (length, score) = (member_len.to_le_bytes(), score.to_be_bytes());
+        for part in [&[head], &length[..length_size], &score[..score_size], member] {
+            let (written, rest) = unwritten.split_at_mut(part.len());
+            written.copy_from_slice(part);
+            unwritten = rest;
+        }
+        self.len.0 += 1;
+    }
+
+    fn remove_bytes(&mut self, range: Range<usize>, count: usize) {
+        self.bytes.resize_range(range, 0);
+        self.len.0 -= count as u32;
+    }
+}
+
+/// Returns the first element and the bytes that follow it, or `None` at the end.
+#[inline]
+fn decode_first(bytes: &[u8]) -> Option<(SortKey<'_>, &[u8])> {
+    let (head, rest) = bytes.split_first()?;
+    let (member_len, rest) = match head & ((1 << LENGTH_BITS) - 1) {
+        ONE_BYTE_LENGTH => (rest[0].into(), &rest[1..]),
+        TWO_BYTE_LENGTH => (u16::from_le_bytes([rest[0], rest[1]]), &rest[2..]),
+        len => (len.into(), rest),
+    };
+    let score_size = usize::from(head >> LENGTH_BITS) + 1;
+    let word = rest.first_chunk().copied().unwrap_or_else(|| {
+        let mut padded = [0; 8];
+        padded[..rest.len()].copy_from_slice(rest);
+        padded
+    });
+    let score = f64::from_bits(u64::from_be_bytes(word) & u64::MAX << (64 - 8 * score_size));
+    let (member, rest) = rest[score_size..].split_at(member_len.into());
+    Some((SortKey { score, member }, rest))
 }

@@ -1,9 +1,8 @@
 //! Sorted sets: members with scores, ordered by score and then by the bytes of the member.
 //!
 //! A small set is one byte buffer ([`compact`]), which `OBJECT ENCODING` reports as `listpack`. A
-//! large one is a counted B+tree ([`tree`]) over members that are indexed by hash ([`members`]),
-//! reported as `skiplist`. Both have the same order, so they differ only in that name and in memory
-//! usage.
+//! `skiplist` is a counted B+tree ([`tree`]) over members that are indexed by hash ([`members`]), or
+//! the same buffer while it is [`unindexed`]. All have the same order.
 //!
 //! Invariant: a score is never NaN. Callers must reject NaN.
 
@@ -15,15 +14,17 @@ mod tree;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use compact::{Compact, MEMBER_BYTES_MAX};
+use compact::Compact;
 use large::LargeSortedSet;
 use members::{MemberId, Members};
 use tree::{Element, SortKey};
 
 use crate::settings::Settings;
-use crate::types::KeyHasher;
-use crate::types::LazyFreeable;
+use crate::types::{KeyHasher, LazyFreeable, unindexed};
 use crate::work::WorkBudget;
+
+/// The longest member of a `listpack` in bytes, whatever the settings allow.
+const MEMBER_BYTES_MAX: usize = 255;
 
 /// `ZSCAN` returns sets up to this size in one call, as Redis does for a listpack.
 const SINGLE_SCAN_LEN_MAX: usize = 128;
@@ -62,7 +63,9 @@ pub struct SortedSet {
 
 #[derive(Clone, Debug)]
 enum Repr {
-    Compact(Compact),
+    Listpack(Compact),
+    /// Reported as `skiplist`.
+    Unindexed(Compact),
     Large(Box<LargeSortedSet>),
 }
 
@@ -117,7 +120,7 @@ impl<'a> ScoredMember<'a> {
 
 impl Default for SortedSet {
     fn default() -> Self {
-        SortedSet { repr: Repr::Compact(Compact::default()) }
+        SortedSet { repr: Repr::Listpack(Compact::default()) }
     }
 }
 
@@ -131,7 +134,7 @@ impl SortedSet {
 
     pub fn len(&self) -> usize {
         match &self.repr {
-            Repr::Compact(compact) => compact.len(),
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => compact.len(),
             Repr::Large(large) => large.tree.len(),
         }
     }
@@ -142,19 +145,16 @@ impl SortedSet {
 
     /// Returns the `OBJECT ENCODING` name.
     pub fn encoding(&self) -> &'static str {
-        match self.repr {
-            Repr::Compact(_) => "listpack",
-            Repr::Large(_) => "skiplist",
-        }
+        if self.is_listpack() { "listpack" } else { "skiplist" }
     }
 
     pub fn is_listpack(&self) -> bool {
-        matches!(self.repr, Repr::Compact(_))
+        matches!(self.repr, Repr::Listpack(_))
     }
 
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.repr {
-            Repr::Compact(compact) => compact.score(member),
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => compact.score(member),
             Repr::Large(large) => large.members.find(member).map(|id| large.members.score(id)),
         }
     }
@@ -165,35 +165,29 @@ impl SortedSet {
         self.convert_for_member(member, limits);
         let sort_key = SortKey { score, member };
         match &mut self.repr {
-            Repr::Compact(compact) => {
-                let old = compact.score(member);
-                if old != Some(score) {
-                    compact.remove(member);
-                    compact.insert(&sort_key);
-                }
-                old
-            }
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => compact.insert(&sort_key),
             Repr::Large(large) => large.insert(&sort_key),
         }
     }
 
-    /// Preallocates a compact set for `members` members of `bytes` bytes in total.
+    /// Preallocates a listpack for `members` members of `bytes` bytes in total.
     pub fn reserve(&mut self, members: usize, bytes: usize) {
-        if let Repr::Compact(compact) = &mut self.repr {
+        if let Repr::Listpack(compact) = &mut self.repr {
             compact.reserve(members, bytes);
         }
     }
 
     /// Appends a member that sorts last, for loading. Returns false for a duplicate, which a
-    /// compact set does not detect.
+    /// listpack does not detect.
     pub fn append_unchecked(
         &mut self,
         member: &[u8],
         score: f64,
         limits: &SortedSetLimits,
     ) -> bool {
-        if let Repr::Compact(compact) = &mut self.repr
+        if let Repr::Listpack(compact) = &mut self.repr
             && member.len() <= MEMBER_BYTES_MAX
+            && compact.byte_len() <= limits.packed_bytes_max
         {
             compact.append(&SortKey { score, member });
             return true;
@@ -204,7 +198,7 @@ impl SortedSet {
     /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match &mut self.repr {
-            Repr::Compact(compact) => compact.remove(member),
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => compact.remove(member),
             Repr::Large(large) => large.remove(member),
         }
     }
@@ -212,7 +206,9 @@ impl SortedSet {
     /// Returns the zero-based rank of a member.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         match &self.repr {
-            Repr::Compact(compact) => compact.iter().position(|(found, _)| found == member),
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => {
+                compact.iter().position(|(found, _)| found == member)
+            }
             Repr::Large(large) => {
                 let LargeSortedSet { members, tree } = &**large;
                 let score = members.score(members.find(member)?);
@@ -225,7 +221,7 @@ impl SortedSet {
     /// true for a prefix of the order and false for the rest.
     pub fn partition_point(&self, is_before: impl Fn(f64) -> bool) -> usize {
         match &self.repr {
-            Repr::Compact(compact) => {
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => {
                 compact.iter().take_while(|(_, score)| is_before(*score)).count()
             }
             Repr::Large(large) => large.tree.partition_point(|element| is_before(element.score)),
@@ -234,17 +230,17 @@ impl SortedSet {
 
     /// Like [`SortedSet::partition_point`], for a predicate on the members alone. If the scores
     /// differ, such a predicate does not partition the set. The result is then arbitrary, but does
-    /// not depend on the shape of the tree, which can differ between replicas.
+    /// not depend on whether there is a tree or on its shape, which can differ between replicas.
     pub fn member_partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let score_at = |rank| self.get_by_rank(rank).map(|(_, score)| score);
         match &self.repr {
-            Repr::Compact(compact) => {
+            Repr::Listpack(compact) => {
                 compact.iter().take_while(|(member, _)| is_before(member)).count()
             }
             Repr::Large(large) if score_at(0) == score_at(self.len().saturating_sub(1)) => {
                 large.tree.partition_point(|element| is_before(large.members.bytes(element.id)))
             }
-            Repr::Large(_) => tree::binary_search(0, self.len(), |rank| {
+            Repr::Unindexed(_) | Repr::Large(_) => tree::binary_search(0, self.len(), |rank| {
                 self.get_by_rank(rank).is_some_and(|(member, _)| is_before(member))
             }),
         }
@@ -254,7 +250,7 @@ impl SortedSet {
     pub fn ascend(&self, first: usize, end: usize, mut visit: impl FnMut(&[u8], f64)) {
         let count = end.saturating_sub(first);
         match &self.repr {
-            Repr::Compact(compact) => {
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => {
                 compact
                     .iter()
                     .skip(first)
@@ -274,7 +270,9 @@ impl SortedSet {
     /// requested.
     pub fn iter_ranks(&self, first: usize, end: usize) -> impl Iterator<Item = ScoredMember<'_>> {
         let (small, large) = match &self.repr {
-            Repr::Compact(compact) => (Some(compact.iter().skip(first)), None),
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => {
+                (Some(compact.iter().skip(first)), None)
+            }
             Repr::Large(large) => (None, Some((large.tree.ascend(first), &large.members))),
         };
         let small = small.into_iter().flatten();
@@ -296,7 +294,7 @@ impl SortedSet {
             return;
         }
         match &self.repr {
-            Repr::Compact(compact) => {
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => {
                 compact
                     .descend(end - 1)
                     .take(count)
@@ -312,7 +310,7 @@ impl SortedSet {
 
     pub fn get_by_rank(&self, rank: usize) -> Option<(&[u8], f64)> {
         match &self.repr {
-            Repr::Compact(compact) => compact.iter().nth(rank),
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => compact.iter().nth(rank),
             Repr::Large(large) => {
                 let LargeSortedSet { members, tree } = &**large;
                 let element = tree.ascend(rank).next()?;
@@ -332,7 +330,7 @@ impl SortedSet {
             return RemovedMembers { allocations, _storage: Some(storage), ..removed };
         }
         match &mut self.repr {
-            Repr::Compact(compact) => compact.remove_ranks(first, end),
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => compact.remove_ranks(first, end),
             Repr::Large(large) => return large.remove_ranks(first, end),
         }
         removed
@@ -357,12 +355,20 @@ impl SortedSet {
         }
         let from = cursor << CURSOR_OMITTED_BITS;
         match &self.repr {
-            Repr::Compact(compact) => {
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => {
                 let mut found: Vec<_> =
                     compact.iter().map(|(m, s)| (hasher.hash(m), m, s)).collect();
                 found.retain(|(hash, ..)| *hash >= from);
                 found.sort_unstable_by_key(|(hash, member, _)| (*hash, *member));
-                found.iter().for_each(|(_, member, score)| visit(member, *score));
+                let count = if self.is_listpack() { usize::MAX } else { count };
+                let mut previous = None;
+                for (index, (hash, member, score)) in found.into_iter().enumerate() {
+                    let prefix = hash >> CURSOR_OMITTED_BITS;
+                    if previous.replace(prefix) != Some(prefix) && index >= count {
+                        return prefix;
+                    }
+                    visit(member, score);
+                }
                 0
             }
             Repr::Large(large) => {
@@ -375,11 +381,10 @@ impl SortedSet {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        size_of::<SortedSet>()
-            + match &self.repr {
-                Repr::Compact(compact) => compact.memory_bytes(),
-                Repr::Large(large) => large.memory_bytes(),
-            }
+        match &self.repr {
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => compact.heap_bytes(),
+            Repr::Large(large) => large.memory_bytes(),
+        }
     }
 
     /// An upper bound of the size of the RDB encoding.
@@ -387,37 +392,45 @@ impl SortedSet {
         super::size::FRAME_BYTES
             + match &self.repr {
                 // A listpack has each score as text.
-                Repr::Compact(compact) => compact.byte_len() + 21 * compact.len(),
+                Repr::Listpack(compact) => compact.nominal_bytes_max() + 21 * compact.len(),
                 // Each member is preceded by its length.
+                Repr::Unindexed(compact) => compact.nominal_bytes_max() + 4 * compact.len(),
                 Repr::Large(large) => large.members.byte_len() + 5 * self.len(),
             }
     }
 
     pub fn allocation_count(&self) -> usize {
         match &self.repr {
-            Repr::Compact(_) => 1,
+            Repr::Listpack(_) | Repr::Unindexed(_) => 1,
             Repr::Large(large) => large.allocation_count(),
         }
     }
 
-    /// Converts to the large representation if `member` would not fit the compact one.
+    /// Converts the representation if `member` would not fit.
     fn convert_for_member(&mut self, member: &[u8], limits: &SortedSetLimits) {
-        let Repr::Compact(compact) = &self.repr else { return };
-        let member_bytes_max = (limits.value_bytes_max as usize).min(MEMBER_BYTES_MAX);
-        let is_full = compact.len() >= limits.entries_max as usize
-            || compact.byte_len() + member.len() > limits.packed_bytes_max;
-        if member.len() > member_bytes_max || is_full && compact.score(member).is_none() {
+        if let Repr::Listpack(compact) = &mut self.repr {
+            let member_bytes_max = (limits.value_bytes_max as usize).min(MEMBER_BYTES_MAX);
+            let overflows = |bytes: usize| bytes + member.len() > limits.packed_bytes_max;
+            let is_full = compact.len() >= limits.entries_max as usize
+                || overflows(compact.nominal_bytes_max()) && overflows(compact.nominal_bytes());
+            if member.len() > member_bytes_max || is_full && compact.score(member).is_none() {
+                self.repr = Repr::Unindexed(core::mem::take(compact));
+            }
+        }
+        if let Repr::Unindexed(compact) = &self.repr
+            && !unindexed::fits(compact.len() + 1, compact.byte_len() + member.len())
+        {
             self.convert_to_large(limits);
         }
     }
 
-    /// Returns the size of the compact representation in bytes, or 0 for the large one.
+    /// Returns the nominal size of a listpack in bytes, or 0 for a skiplist.
     pub fn packed_bytes(&self) -> usize {
-        if let Repr::Compact(compact) = &self.repr { compact.byte_len() } else { 0 }
+        if let Repr::Listpack(compact) = &self.repr { compact.nominal_bytes() } else { 0 }
     }
 
     pub fn convert_to_large(&mut self, limits: &SortedSetLimits) {
-        let Repr::Compact(compact) = &self.repr else { return };
+        let (Repr::Listpack(compact) | Repr::Unindexed(compact)) = &self.repr else { return };
         let mut large = LargeSortedSet::new(limits.hasher.clone());
         for (member, score) in compact.iter() {
             large.insert(&SortKey { score, member });

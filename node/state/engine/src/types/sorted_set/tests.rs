@@ -1,4 +1,4 @@
-//! Model tests of both sorted set representations against a sorted vector, and tests of scanning
+//! Model tests of the sorted set representations against a sorted vector, and tests of scanning
 //! and shrinking.
 
 use alloc::vec::Vec;
@@ -6,7 +6,7 @@ use alloc::{format, string::String};
 
 use proptest::prelude::*;
 
-use super::{SortedSet, SortedSetLimits};
+use super::{Repr, SortedSet, SortedSetLimits};
 use crate::types::KeyHasher;
 
 fn limits(entries_max: u32) -> SortedSetLimits {
@@ -100,6 +100,78 @@ proptest! {
         }
         assert_same_order(&snapshot.0, &snapshot.1);
         assert_matches_model(&set, &model);
+    }
+}
+
+/// Draws scores of every stored size.
+fn score() -> impl Strategy<Value = f64> {
+    prop_oneof![
+        prop::sample::select(&[0.0, -0.0, 1.0, f64::INFINITY, f64::NEG_INFINITY, 5e-324][..]),
+        (any::<i64>(), 0..64).prop_map(|(bits, shift)| (bits >> shift) as f64),
+    ]
+}
+
+/// Returns everything that commands can learn about a set, with the scores as bits.
+fn observe(set: &SortedSet, hasher: &KeyHasher) -> impl PartialEq + core::fmt::Debug {
+    let (mut visited, mut cursors) = (Vec::new(), Vec::new());
+    let mut visit = |member: &[u8], score: f64| visited.push((member.to_vec(), score.to_bits()));
+    set.descend(0, set.len(), &mut visit);
+    let mut cursor = 1;
+    while cursor != 0 {
+        cursor = set.scan(cursor, 3, hasher, &mut visit);
+        cursors.push(cursor);
+    }
+    let points = [5, 20, 35].map(|byte| set.member_partition_point(|member| member < &[byte][..]));
+    (set.encoding(), set.packed_bytes(), visited, cursors, points)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn index_is_not_observable(
+        steps in prop::collection::vec((0..48u8, prop::option::weighted(0.7, score())), 0..120),
+        entries_max in prop_oneof![Just(0u32), Just(4), Just(128)],
+    ) {
+        const LENGTHS: [usize; 8] = [1, 8, 29, 30, 31, 255, 256, 2000];
+        let limits = limits(entries_max);
+        let (mut set, mut indexed) = (SortedSet::default(), SortedSet::default());
+        for (byte, score) in steps {
+            let member = alloc::vec![byte; LENGTHS[usize::from(byte) % LENGTHS.len()]];
+            let [old, expected] = [&mut set, &mut indexed].map(|set| match score {
+                Some(score) => set.insert(&member, score, &limits),
+                None => set.remove(&member),
+            });
+            prop_assert_eq!((old, set.score(&member)), (expected, score));
+            if !indexed.is_listpack() {
+                indexed.convert_to_large(&limits);
+            }
+            prop_assert_eq!(observe(&set, &limits.hasher), observe(&indexed, &limits.hasher));
+        }
+    }
+}
+
+#[test]
+fn many_or_large_members_get_an_index() {
+    for (len, member_len, is_indexed) in
+        [(32u8, 100, false), (33, 100, true), (1, 10_000, false), (1, 70_000, true)]
+    {
+        let mut set = SortedSet::default();
+        for byte in 0..len {
+            set.insert(&alloc::vec![byte; member_len], 1.0, &limits(128));
+        }
+        assert_eq!(matches!(set.repr, Repr::Large(_)), is_indexed, "{len} of {member_len} bytes");
+    }
+}
+
+/// Replicas of all releases must convert at the same member.
+#[test]
+fn listpack_limit_counts_nine_bytes_per_score() {
+    let limits = SortedSetLimits { packed_bytes_max: 10 * (9 + 4) + 3, ..limits(128) };
+    let mut set = SortedSet::default();
+    for n in 1..=11u32 {
+        set.insert(&n.to_le_bytes(), 0.0, &limits);
+        assert_eq!(set.packed_bytes(), if n <= 10 { 13 * n as usize } else { 0 }, "{n} members");
     }
 }
 

@@ -10,8 +10,6 @@ mod order;
 mod pattern;
 mod query;
 
-use alloc::boxed::Box;
-
 use quoris_resp::Writer;
 use quoris_types::colocation::Colocation;
 
@@ -211,7 +209,7 @@ fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     cx.charge(result_bytes)?;
     let (destination, len) = (cx.key(&args, destination), list.len());
     if len > 0 {
-        cx.put(&destination, Value::List(Box::new(list)), Expiry::Clear);
+        cx.put(&destination, Value::List(list), Expiry::Clear);
         cx.record_change(&destination, EventClass::List, "sortstore");
     } else if cx.remove(&destination) {
         cx.record_change(&destination, EventClass::Generic, "del");
