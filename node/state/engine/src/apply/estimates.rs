@@ -11,7 +11,7 @@ use crate::command::spec::{Group, ReplySize};
 use crate::command::{Args, Command};
 use crate::keyspace::rdb::{self, RdbError};
 use crate::keyspace::{Content, Entry, Sizes, ValueBuilder, ValueRef};
-use crate::types::Encoding;
+use crate::types::{Encoding, unindexed};
 
 impl Engine {
     /// The running total of bytes charged to budgets. Replicated, and kept in snapshots.
@@ -86,12 +86,16 @@ impl Engine {
     }
 
     /// Approximate bytes that the value of `key` gains if a write converts it from a compact
-    /// encoding.
+    /// encoding, or gives it an index.
     pub fn conversion_bytes(&self, db: u16, key: &[u8]) -> u64 {
+        let convertible =
+            |is_compact, len| if is_compact || len <= unindexed::LEN_MAX { len } else { 0 };
         let count = match self.keyspace.find(db, key).map(Entry::value) {
-            Some(ValueRef::Set(set)) if set.encoding() != Encoding::Hashtable => set.len(),
-            Some(ValueRef::Hash(hash)) if hash.is_listpack() => hash.len(),
-            Some(ValueRef::SortedSet(set)) if set.is_listpack() => set.len(),
+            Some(ValueRef::Set(set)) => {
+                convertible(set.encoding() != Encoding::Hashtable, set.len())
+            }
+            Some(ValueRef::Hash(hash)) => convertible(hash.is_listpack(), hash.len()),
+            Some(ValueRef::SortedSet(set)) => convertible(set.is_listpack(), set.len()),
             // A sparse `HyperLogLog` becomes dense at about a quarter of the dense size.
             Some(ValueRef::String(string))
                 if string.with_bytes(|it| it.starts_with(b"HYLL\x01")) =>

@@ -7,13 +7,13 @@
 use super::Keyspace;
 use super::layout::Entry;
 use super::value::ValueRef;
-use crate::types::{Hash, Set, SortedSet};
+use crate::types::{Hash, Set, SortedSet, unindexed};
 use crate::work::{UNITS_PER_MOVE, WorkBudget};
 
 /// Collections with more allocations or bytes are not moved in one step. Only their elements are
-/// moved, over several.
+/// moved, over several. An unindexed one has no such steps, so it must fit with its spare capacity.
 const ALLOCATIONS_MAX: usize = 16;
-const BYTES_MAX: usize = 16 << 10;
+const BYTES_MAX: usize = 2 * unindexed::BYTES_MAX;
 
 /// Position of an incremental defragmentation pass.
 #[derive(Debug, Default)]

@@ -28,7 +28,7 @@ mod sorted_set;
 pub mod stream;
 pub mod suggestions;
 mod table;
-mod unindexed;
+pub(crate) mod unindexed;
 
 pub use cow_map::{CowMap, CowSet};
 pub use encoding::Encoding;

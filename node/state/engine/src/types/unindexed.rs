@@ -7,8 +7,8 @@
 //! Invariant: no reply, snapshot or digest shows whether a collection is indexed. Replicas may
 //! differ in it, and the bounds can change without a new engine version.
 
-pub(super) const LEN_MAX: usize = 32;
-pub(super) const BYTES_MAX: usize = 16 << 10;
+pub(crate) const LEN_MAX: usize = 32;
+pub(crate) const BYTES_MAX: usize = 16 << 10;
 
 /// Whether `len` elements of `bytes` bytes in total need no index.
 pub(super) fn fits(len: usize, bytes: usize) -> bool {

@@ -279,6 +279,7 @@ impl Hash {
         let entry = [field, value].map(Encoded::new);
         match &mut self.repr {
             Repr::Listpack(entries) => entries.push(&entry),
+            Repr::Unindexed(fields) if fields.get(&entry[0]).is_some() => return false,
             Repr::Unindexed(fields) => {
                 let expiry = expire_time_ms.map_or(Expiry::Clear, Expiry::At);
                 if let Some(is_new) = Arc::make_mut(fields).put(&entry[0], &entry[1], expiry) {

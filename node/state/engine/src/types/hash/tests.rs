@@ -312,6 +312,15 @@ proptest! {
 }
 
 #[test]
+fn rejected_duplicate_keeps_the_first_value() {
+    let (mut hash, long) = (Hash::default(), [b'x'; 100]);
+    hash.insert(b"field", &long, &limits(128));
+    let [field, value] = [b"field", b"other"].map(|it| Element::from_bytes(it));
+    assert!(!hash.append_unchecked(field, value, None));
+    assert_eq!(hash.at(0).get(b"field"), Some(Element::from_bytes(&long)));
+}
+
+#[test]
 fn many_or_large_fields_get_an_index() {
     for (len, value_len, is_indexed) in
         [(32u8, 100, false), (33, 100, true), (1, 12_288, false), (2, 12_288, true)]

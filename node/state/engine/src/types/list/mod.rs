@@ -21,7 +21,7 @@ use alloc::boxed::Box;
 use self::chain::{CHUNK_BYTES, Chain, ChainPosition};
 use self::chunk::Chunk;
 use super::encoding::Encoding;
-use super::packed::{Element, Encoded};
+use super::packed::{Element, Encoded, LOADED_BYTES_MAX};
 use crate::settings::Settings;
 
 pub use self::chain::RemovedChunks;
@@ -57,7 +57,7 @@ impl ListLimits {
     fn allow_listpack(self, bytes: usize, elements: usize) -> bool {
         match self {
             Self::Bytes(limit) => bytes <= limit / 2,
-            Self::Elements(limit) => elements <= limit / 2,
+            Self::Elements(limit) => elements <= limit / 2 && bytes <= LOADED_BYTES_MAX,
         }
     }
 }

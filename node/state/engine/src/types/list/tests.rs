@@ -174,3 +174,9 @@ fn long_list_has_low_memory_overhead() {
     assert!(list.is_empty());
     assert!(list.memory_bytes() < 10_000);
 }
+
+#[test]
+fn list_that_exceeds_one_buffer_stays_a_quicklist() {
+    assert!(ListLimits::Elements(128).allow_listpack(1 << 20, 60));
+    assert!(!ListLimits::Elements(128).allow_listpack(4 << 30, 60));
+}
