@@ -236,8 +236,11 @@ impl Model {
                 ),
                 0..=2 => add(&["GET", counter], current(*value)),
                 3 => {
-                    add(&["LPUSH", list, "job"], Reply::Integer(1));
-                    add(&["BRPOP", list, "1"], Reply::Array(vec![bulk(list), bulk("job")]));
+                    let jobs = &["first", "second", "third"][..=value.rem_euclid(3) as usize];
+                    add(&[&["LPUSH", list], jobs].concat(), Reply::Integer(jobs.len() as i64));
+                    for job in jobs {
+                        add(&["BRPOP", list, "1"], Reply::Array(vec![bulk(list), bulk(job)]));
+                    }
                 }
                 4 => {
                     add(&["EVAL", SCRIPT, "2", counter, messages, channel], Reply::Integer(*value))

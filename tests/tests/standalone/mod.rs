@@ -23,6 +23,7 @@ mod memory;
 mod merging;
 mod outages;
 mod pipelines;
+mod pops;
 mod pubsub;
 mod scope;
 mod search;

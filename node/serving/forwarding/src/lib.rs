@@ -37,6 +37,15 @@
 //! A request is not sent again if its leader has reported it as the cause of a stall or panic, or if
 //! two leaders in a row have failed with it in flight.
 //!
+//! # Pipelined pops
+//!
+//! A blocking command shares its request only with the blocking writes (*pops*) that directly follow
+//! it, and only if it is one itself. The leader runs them in one entry, up to the first that finds
+//! nothing. That one blocks if it leads the request, and otherwise ends the request unexecuted.
+//!
+//! Once the first pop has blocked or has an answer, those without one return to their connection's
+//! input. Each thus passes all checks again, and starts its timeout, when its turn comes.
+//!
 //! # Permissions
 //!
 //! The gateway checks permissions, and each request names the version of the ACL users that it was
@@ -80,6 +89,9 @@ mod tests;
 mod window;
 
 pub use self::channel::{Link, PAYLOAD_BYTES_MAX, Reassembly};
+
+/// The cluster version from which leaders accept several pops in one request.
+pub const PIPELINED_POPS: u32 = quoris_types::version::SAFE_DEFAULTS;
 
 /// A client's ID on its gateway. Messages about a whole stream have 0.
 pub type ClientId = u64;

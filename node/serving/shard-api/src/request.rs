@@ -55,7 +55,8 @@ pub struct Request<'a> {
 /// executed; see [`Sessions`](crate::Sessions).
 ///
 /// Its commands must be submitted without interruption, starting with the first. A blocking command
-/// must be the only one. Node commands and precomputed replies are not allowed.
+/// must be the only one, unless all are blocking writes. Node commands and precomputed replies are not
+/// allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForwardedRequest {
     pub marker: RequestMarker,

@@ -261,9 +261,9 @@ pub trait Writes<C> {
     /// client.
     fn submit(&self, client: &Rc<C>, request: &Request<'_>, kind: ItemKind);
 
-    /// Adds a blocking write directly behind another one of the same client, which has no gateway. It
-    /// runs only if that one does not block, and is otherwise
-    /// [withdrawn](crate::Client::on_pops_withdrawn).
+    /// Adds a blocking write directly behind another one of the same client. It runs only if that one
+    /// does not block, and is otherwise [withdrawn](crate::Client::on_pops_withdrawn). So is a forwarded
+    /// one that finds nothing itself.
     fn submit_behind_pop(&self, client: &Rc<C>, request: &Request<'_>);
 
     /// Adds a transaction to the open batch. `exec` is its `EXEC`. A command for which

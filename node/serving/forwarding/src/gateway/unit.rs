@@ -84,7 +84,7 @@ impl Watch {
 pub enum UnitKind {
     Read,
     Write,
-    /// A command that may block.
+    /// A command that may block. It begins its pipeline, or is a write behind others of this kind.
     Blocking {
         writes: bool,
     },
@@ -154,6 +154,11 @@ pub enum Effect {
     /// Reply that a blocking command has not run, because its client closed its side while it was
     /// waiting to start. Then close the connection, as if the command had blocked.
     Withdrawn,
+    /// Dispatch these `count` pops again, before the rest of the client's input. They have not run.
+    Return {
+        commands: Bytes,
+        count: usize,
+    },
     /// Run a [`UnitKind::Local`]. `follows_failure` tells whether its pipeline has had a [`Failure`].
     Run {
         command: Bytes,

@@ -181,9 +181,22 @@ impl Connection<'_> {
         if let Some(client) = self.session.standalone()
             && client.borrow_mut().start(&self.gateway.forwarder.borrow(), now)
         {
-            forwarding::advance(self.gateway, self.session);
+            return self.forward(input, progress);
         }
         progress
+    }
+
+    /// Forwards the commands that the dispatch of `input` has collected.
+    #[inline(never)]
+    fn forward(&self, input: &[u8], progress: Progress) -> Progress {
+        let session = self.session;
+        forwarding::advance(self.gateway, session);
+        if session.input.len() == 0 {
+            return progress;
+        }
+        // A pop has failed at once, and those behind it have returned.
+        session.input.append(&input[progress.consumed..]);
+        Progress { consumed: input.len(), needs_input: false }
     }
 
     /// Sends output that the socket did not accept earlier.

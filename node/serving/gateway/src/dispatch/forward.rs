@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quoris_engine::spec::{Group, ScriptRole, Traits};
 use quoris_engine::{Args, Run, error, options};
+use quoris_forwarding::PIPELINED_POPS;
 use quoris_forwarding::gateway::{Client, Effect, ForwardedTransaction, Part, UnitKind};
 use quoris_resp::{encode_command, parse_i64};
 use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
@@ -70,11 +71,14 @@ impl Runner<'_> {
             _ => return self.wait_for_own_writes(entry).map(|()| None),
         };
         let mut is_pipelined = matches!(kind, UnitKind::Read | UnitKind::Write);
+        let is_pop = matches!(kind, UnitKind::Blocking { writes: true })
+            && self.gateway.cluster.versions.active() >= PIPELINED_POPS;
         if entry.uses_interpreter {
             self.wait_for_own_messages()?;
             self.wait_for_script_flush()?;
         }
-        self.wait_to_forward(is_pipelined, kind.writes(), entry.pauses_as_write)?;
+        let may_follow = is_pipelined || self.pop_count > 0;
+        self.wait_to_forward(may_follow, kind.writes(), entry.pauses_as_write)?;
         if parsed.end - parsed.start > Client::UNIT_BYTES_MAX {
             return Err(Refusal::Reject(node_error::TOO_LARGE_TO_FORWARD));
         }
@@ -87,7 +91,9 @@ impl Runner<'_> {
             indexes.drop_after_reply(self.session);
             is_pipelined = false;
         }
-        if is_pipelined && !self.has_joined_batch {
+        if is_pop {
+            self.count_pop();
+        } else if is_pipelined && !self.has_joined_batch {
             client.borrow_mut().reserve(input.len() - parsed.start);
         }
         let script = self.script_to_inline(entry, &args, self.session.options.db.get());
@@ -96,7 +102,7 @@ impl Runner<'_> {
             (None, Some((bytes, _))) => out.extend_from_slice(bytes),
             (None, None) => encode_command(out, args.from(0)),
         });
-        Ok(Some(if is_pipelined {
+        Ok(Some(if is_pipelined || is_pop {
             StepResult::Next
         } else {
             StepResult::ParkAfter(ConnectionState::Batch)

@@ -1,14 +1,17 @@
 //! Keeps the commands that follow a pipelined write in its batch, so that the pipeline needs one
 //! commit. See [`Pipelining`] for node commands.
 
+use std::cell::RefCell;
+
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::{Args, CommandError};
-use quoris_forwarding::gateway::UnitKind;
+use quoris_forwarding::gateway::{Client, UnitKind};
 use quoris_resp::{Writer, encode_command};
 use quoris_shard_api::error::NO_DISK_SPACE;
 use quoris_shard_api::{ItemKind, Request, Transaction};
 
 use super::run::{Runner, StepResult};
+use crate::forwarding::{has_shard_of, is_congested};
 use crate::gateway::chunk::ParsedCommand;
 use crate::registry::{CommandEntry, Pipelining};
 use crate::session::{ConnectionState, apply_reply_mode};
@@ -21,12 +24,26 @@ impl Runner<'_> {
     /// nothing else can be withdrawn if the first one blocks.
     ///
     /// Withdrawn pops are dispatched again. Their number is therefore limited by that of the pops
-    /// since the last withdrawal, which keeps the total work linear.
+    /// since the last withdrawal, which keeps the total work linear. A proxy leaves that to its gateway.
     #[cold]
     pub(super) fn may_follow_pop(&self, parsed: &ParsedCommand, args: &Args<'_>) -> bool {
         let entry = parsed.command_index.map(|index| self.gateway.registry.entry(index));
-        entry.is_some_and(|it| it.command.is_write() && !it.has_handler && it.may_block(args))
-            && self.pop_count < POPS_MIN.max(self.session.pipeline.pop_streak() / 2)
+        let Some(entry) =
+            entry.filter(|it| it.command.is_write() && !it.has_handler && it.may_block(args))
+        else {
+            return false;
+        };
+        let Runner { gateway, session, .. } = *self;
+        if let Some(proxy) = session.proxy() {
+            return !is_congested(gateway, &proxy.stream);
+        }
+        let shares_request = |client: &RefCell<Client>| {
+            let is_together = |first| has_shard_of(gateway, session, (entry, args), first);
+            gateway.routing.is_single_shard()
+                || client.borrow().first_collected().is_some_and(is_together)
+        };
+        self.pop_count < POPS_MIN.max(session.pipeline.pop_streak() / 2)
+            && session.standalone().is_none_or(shares_request)
     }
 
     /// Adds a write that may block to the open batch.
@@ -37,6 +54,10 @@ impl Runner<'_> {
         } else {
             self.gateway.service.submit_behind_pop(self.session, request);
         }
+        self.count_pop();
+    }
+
+    pub(super) fn count_pop(&mut self) {
         self.pop_count += 1;
         self.session.pipeline.count_pop();
     }

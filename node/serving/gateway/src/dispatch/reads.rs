@@ -81,7 +81,8 @@ impl Runner<'_> {
         let Runner { gateway, session, .. } = *self;
         if entry.command.spec.polling.is_none()
             || self.has_joined_batch
-            || session.pipeline.may_have_left() && entry.may_block(&args)
+            || (session.pipeline.may_have_left() || self.follows_forwarded_reply(output))
+                && entry.may_block(&args)
             || !self.leader_state().has_lease
         {
             return None;
@@ -103,6 +104,11 @@ impl Runner<'_> {
         gateway.after_command(&ExecutedCommand { session, entry, args, db, duration });
         apply_reply_mode(session, output, reply_start);
         Some(StepResult::Next)
+    }
+
+    /// Only the first command of a forwarded request may block.
+    fn follows_forwarded_reply(&self, output: &[u8]) -> bool {
+        !output.is_empty() && self.session.proxy().is_some()
     }
 
     #[cold]

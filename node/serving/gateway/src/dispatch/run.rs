@@ -276,7 +276,7 @@ impl<'a> Runner<'a> {
             self.admit(|is_overdue| service.admit(&request, bytes, is_overdue))?;
         }
         self.count_command(entry);
-        if writes && may_block && self.session.proxy().is_none() {
+        if writes && may_block {
             self.submit_pop(&request);
             return Ok(StepResult::Next);
         }

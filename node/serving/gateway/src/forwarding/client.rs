@@ -96,6 +96,7 @@ fn apply(gateway: &Rc<Gateway>, session: &Rc<Session>, effect: Effect) {
             apply(gateway, session, Effect::Error(node_error::CLOSED_WHILE_WAITING));
             session.transport.close_after_reply();
         }
+        Effect::Return { commands, count } => session.return_pops(&commands, count),
         Effect::Run { command, db, follows_failure } => {
             let spans = parse_spans(&command);
             let args = Args::new(&command, &spans);

@@ -26,6 +26,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub(crate) use self::client::{advance, awaits_all_nodes, defer_completion};
+pub(crate) use self::proxy::is_congested;
+pub(crate) use self::route::has_shard_of;
 use crate::gateway::Gateway;
 use crate::session::CloseState;
 

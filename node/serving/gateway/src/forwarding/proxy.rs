@@ -119,7 +119,7 @@ fn drop_if_unreachable(session: &Session, proxy: &Proxy) {
 }
 
 /// Whether requests must wait until responses have been sent.
-pub(super) fn is_congested(gateway: &Gateway, stream: &RefCell<Stream>) -> bool {
+pub(crate) fn is_congested(gateway: &Gateway, stream: &RefCell<Stream>) -> bool {
     let (clients, stream) = (&gateway.clients, stream.borrow());
     stream.backlog_bytes() > clients.limits.buffers.client_bytes_min / 4
         && !stream.admits_backlog(clients.output_bytes_max())
@@ -191,7 +191,7 @@ fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>, proxy: &Proxy) {
         let commands =
             proxy.with(|state, stream| state.take_commands(stream, |it| holds(gateway, it)));
         let Some(commands) = commands else { return respond(gateway, session, proxy) };
-        // Like a client that is already blocked, a blocking command is served despite the backlog.
+        // Like a client that is already blocked, the first blocking command is served despite the backlog.
         // If it waited, it would have to be rejected when its client closes its side.
         if !marker.may_block && is_congested(gateway, &proxy.stream) {
             session.set_state(ConnectionState::Forwarding);

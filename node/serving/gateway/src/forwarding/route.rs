@@ -221,6 +221,20 @@ impl Gateway {
     }
 }
 
+/// Whether the keys of a command are all on the one shard that has those of the encoded `other`.
+pub(crate) fn has_shard_of(
+    gateway: &Gateway,
+    session: &Session,
+    (entry, args): (&CommandEntry, &Args<'_>),
+    other: &[u8],
+) -> bool {
+    let (topology, db) = (gateway.cluster.view.topology(), session.options.db.get());
+    let owner = |index| topology.shard_of(topology.colocation().slot_of(db, args.get(index)));
+    ClientView { gateway, session }.shard_of(other, db).is_some_and(|shard| {
+        !entry.any_key(args, |index| owner(index).is_none_or(|it| it.id != shard))
+    })
+}
+
 /// A ping to a hung leader fails seconds before its stream does.
 fn reaches_all_shards(gateway: &Gateway, forwarder: &Forwarder, topology: &Topology) -> bool {
     let is_alive = |node| gateway.cluster.monitor.health_of(node).liveness == Liveness::Alive;

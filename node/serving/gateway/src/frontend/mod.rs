@@ -81,9 +81,7 @@ impl Client for Session {
     fn on_pops_withdrawn(&self, commands: &[Vec<u8>]) {
         // The gateway of a proxy sends unanswered commands again.
         if self.proxy().is_none() && !self.is_closed() {
-            self.pipeline.end_pop_streak();
-            self.activity.uncount_commands(commands.len() as u64);
-            self.input.prepend(&commands.concat());
+            self.return_pops(&commands.concat(), commands.len());
         }
     }
 }

@@ -4,6 +4,8 @@ use std::cell::Cell;
 
 use quoris_types::RaftId;
 
+use super::Session;
+
 #[derive(Debug, Default)]
 pub(crate) struct Pipeline {
     may_have_left: Cell<bool>,
@@ -49,10 +51,6 @@ impl Pipeline {
         self.pop_streak.update(|streak| streak.saturating_add(1));
     }
 
-    pub(crate) fn end_pop_streak(&self) {
-        self.pop_streak.set(0);
-    }
-
     /// The node with the longest queue to which the latest input has published.
     #[inline]
     pub(crate) fn slowest_receiver(&self) -> Option<RaftId> {
@@ -66,5 +64,14 @@ impl Pipeline {
     #[inline]
     pub(crate) fn clear_receivers(&self) {
         self.longest_relay_queue.set(None);
+    }
+}
+
+impl Session {
+    /// Puts `count` pops that were dispatched but have not run before the rest of the input.
+    pub(crate) fn return_pops(&self, commands: &[u8], count: usize) {
+        self.pipeline.pop_streak.set(0);
+        self.activity.uncount_commands(count as u64);
+        self.input.prepend(commands);
     }
 }

@@ -94,7 +94,10 @@ impl<F: Frontend> Service<F> {
             }
             replies.end_call(&call);
         }
-        withdrawn_pops.into_values().for_each(|(client, pops)| client.on_pops_withdrawn(&pops));
+        for (client, pops) in withdrawn_pops.into_values() {
+            self.blocked.end_first_attempt(client.id());
+            client.on_pops_withdrawn(&pops);
+        }
         replies.finish()
     }
 }

@@ -188,6 +188,11 @@ impl Client {
         &self.buffer[start..]
     }
 
+    /// The commands of the first unit that has been collected.
+    pub fn first_collected(&self) -> Option<&[u8]> {
+        self.buffer.get(self.units.front()?.range.clone())
+    }
+
     /// Whether no further unit may be added.
     #[inline]
     pub fn is_full(&self) -> bool {
@@ -292,6 +297,18 @@ impl Client {
 
     fn answer_first(&mut self, effect: Effect) {
         (self.units[0].kind, self.pipeline.split) = (UnitKind::Answered(effect), None);
+    }
+
+    /// Replaces the pops from index `first` on, none of which has run, with their return to the
+    /// connection.
+    #[cold]
+    fn return_pops(&mut self, first: usize) {
+        let (start, count) = (self.units[first].range.start, self.units.len() - first);
+        let commands = self.pipeline.commands.slice(start..);
+        self.units.truncate(first + 1);
+        let unit = &mut self.units[first];
+        unit.kind = UnitKind::Answered(Effect::Return { commands, count });
+        (unit.range, unit.is_sent) = (start..start, false);
     }
 
     #[cold]

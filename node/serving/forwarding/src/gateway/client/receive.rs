@@ -43,6 +43,9 @@ impl Client {
 
     /// A `rewritten` command that is not empty replaces the blocking one.
     pub(super) fn on_blocked(&mut self, rewritten: &[u8]) {
+        if self.units.get(1).is_some_and(|it| !it.range.is_empty()) {
+            self.return_pops(1);
+        }
         if !rewritten.is_empty() {
             // A copy, so that the buffer of the whole frame can be freed.
             self.pipeline.commands = Bytes::copy_from_slice(rewritten);
@@ -105,8 +108,10 @@ impl Client {
         self.pipeline.divisions = self.pipeline.divisions.saturating_sub(1);
         // The replies to leading commands are delivered in one piece.
         let (mut rest, mut count) = (&replies[..], 0);
-        let is_plain =
-            |it: &Unit| it.is_sent && matches!(it.kind, UnitKind::Read | UnitKind::Write);
+        let is_plain = |it: &Unit| {
+            it.is_sent
+                && matches!(it.kind, UnitKind::Read | UnitKind::Write | UnitKind::Blocking { .. })
+        };
         while self.units.get(count).is_some_and(is_plain)
             && let Some((_, following)) = split_reply(rest)
         {

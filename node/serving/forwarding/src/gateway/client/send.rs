@@ -72,6 +72,10 @@ impl Client {
             "a unit that may have run, or was withdrawn, is not sent"
         );
         debug_assert_eq!(self.pipeline.acl_version, forwarder.acl_version);
+        if matches!(self.units[0].kind, UnitKind::Blocking { .. }) && self.units[0].range.start > 0
+        {
+            return self.return_pops(0);
+        }
         (self.phase, self.pipeline.generation) = (Phase::Ready, forwarder.generation);
         self.pipeline.is_watch = matches!(self.units[0].kind, UnitKind::Watch);
         if let Err(answer) = self.try_send(forwarder, env) {

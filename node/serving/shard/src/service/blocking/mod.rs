@@ -22,7 +22,8 @@
 //! leftover elements, the keys that an entry touched are checked after it is applied.
 //!
 //! Consecutive pops of a pipeline share a batch. It is [executed](super::scripts) before it is
-//! proposed, so that the pops behind one that blocks can be returned to their connection.
+//! proposed, so that the pops behind one that blocks can be returned to their connection. A forwarded
+//! pop that follows another one is returned instead of blocking.
 //!
 //! Stream readers use the same queues; [`streams`] describes the differences.
 //!

@@ -153,8 +153,11 @@ struct Executor<'a, F: Frontend> {
     transaction: Option<RunningTransaction>,
     /// The protocol of the current client's next reply.
     protocol: Protocol,
-    /// A script of the current request needs a transaction across shards.
+    /// The current request is left to its gateway: a script needs a transaction across shards, or a pop
+    /// behind another one has found nothing.
     is_withdrawn: bool,
+    /// The last client whose pop has run.
+    popping_client: Option<ClientId>,
     /// The last client whose pop has found nothing. Its later pops do not run.
     blocked_client: Option<ClientId>,
     /// Whether a script that may write has run.
@@ -176,6 +179,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
             transaction: None,
             protocol: Protocol::Resp2,
             is_withdrawn: false,
+            popping_client: None,
             blocked_client: None,
             has_run_script: false,
             execution,
@@ -452,19 +456,32 @@ impl<'a, F: Frontend> Executor<'a, F> {
                     }
                 }
             }
-            let duration = self.sink.stop_timer(call);
             let would_block = self.speculation.entry().would_block();
-            if would_block
-                && call.kind == ItemKind::Write
-                && self.transaction.is_none()
-                && call.command.may_block(&call.args)
-            {
-                self.blocked_client = Some(call.client.id());
-            }
+            let is_withdrawn_pop = self.end_pop(call, would_block);
+            self.is_withdrawn |= is_withdrawn_pop;
+            // Stopping the timer counts the call, which the gateway will repeat.
+            let duration = if is_withdrawn_pop { None } else { self.sink.stop_timer(call) };
             ItemResult { result, would_block, duration }
         });
         let effect_count = self.speculation.entry().effect_count();
         ExecutedItem { result, reply_end: output.len(), effect_count, script }
+    }
+
+    /// Notes the result of a call if it is the first attempt of a pop. Returns whether it must be
+    /// withdrawn, because a proxy cannot block while its request has replies.
+    fn end_pop(&mut self, call: &Call<'_, F::Client>, would_block: bool) -> bool {
+        if call.kind != ItemKind::Write
+            || self.transaction.is_some()
+            || !call.command.may_block(&call.args)
+        {
+            return false;
+        }
+        let client = call.client.id();
+        let follows_pop = self.popping_client.replace(client) == Some(client);
+        if would_block {
+            self.blocked_client = Some(client);
+        }
+        would_block && follows_pop && call.client.forwarded_request().is_some()
     }
 
     /// Makes the remaining writes of the current transaction, if any, fail with `error`. Returns
