@@ -1,6 +1,7 @@
 //! The gateway's side: a [`Forwarder`] for the streams of a node, and a [`Client`] per connection.
 
 mod client;
+mod owners;
 mod split;
 mod unit;
 
@@ -12,12 +13,13 @@ use quoris_config::KeyspaceEvents;
 use quoris_engine::transactions::request_id;
 use quoris_proto::forwarding::gateway_message::Body;
 use quoris_proto::forwarding::{self as wire, leader_message};
-use quoris_topology::ShardId;
+use quoris_topology::{Epoch, ShardId, Topology};
 use quoris_transactions::TransactionId;
 use quoris_transactions::coordinator::{self, Coordinator};
 use tokio::time::Instant;
 
 pub use self::client::{Client, Environment, Route, Status, Target};
+pub use self::owners::Owners;
 pub use self::split::{Next, ShardMerge, Split};
 pub use self::unit::{Effect, Failure, ForwardedTransaction, Part, UnitKind, Watch};
 use crate::channel::{Link, Sender};
@@ -48,6 +50,8 @@ pub struct Stats {
     pub failed_commands: u64,
     /// How often the node has resumed service after it had drained and closed its clients.
     pub client_releases: u64,
+    /// How often the [`Owners`] of all slots were determined.
+    pub slot_scans: u64,
 }
 
 /// This gateway's session in the session table of one shard.
@@ -143,6 +147,8 @@ pub struct Forwarder {
     acl_version: u64,
     /// Counts the changes of the topology.
     generation: u64,
+    /// Built when a command needs them, with the epoch of their topology.
+    owners: Option<(Epoch, Owners)>,
     /// The clients that wait for a leader, and the size of their commands.
     held: BTreeMap<ClientId, usize>,
     held_bytes: usize,
@@ -166,6 +172,7 @@ impl Forwarder {
             last_epoch: 0,
             acl_version: 0,
             generation: 0,
+            owners: None,
             held: BTreeMap::new(),
             held_bytes: 0,
             has_unfenced_write: false,
@@ -342,6 +349,7 @@ impl Forwarder {
     /// [unblocked](Client::unblock) the clients whose commands the users of `acl_version` deny.
     pub fn on_topology_changed(&mut self, acl_version: u64) {
         self.generation += 1;
+        self.owners = None;
         self.coordinator.on_key_changed(None);
         self.acl_version = acl_version;
         self.report_acl_version();
@@ -373,7 +381,7 @@ impl Forwarder {
         &mut self,
         id: TransactionId,
         step: coordinator::JobStep,
-        topology: &quoris_topology::Topology,
+        topology: &Topology,
         now: Instant,
     ) -> tokio::sync::oneshot::Receiver<quoris_engine::transactions::ShardResponse> {
         let connected: Vec<_> = self.confirmed_streams().map(|it| it.shard).collect();
@@ -452,6 +460,16 @@ impl Forwarder {
 
     pub fn stats(&self) -> Stats {
         self.stats
+    }
+
+    /// Returns the index of the current `topology`, which is kept until that changes.
+    pub fn owners(&mut self, topology: &Topology) -> &Owners {
+        self.owners.take_if(|(epoch, _)| *epoch != topology.epoch());
+        let (_, owners) = self.owners.get_or_insert_with(|| {
+            self.stats.slot_scans += 1;
+            (topology.epoch(), Owners::of(topology))
+        });
+        owners
     }
 
     fn set_held(&mut self, client: ClientId, bytes: Option<usize>) {

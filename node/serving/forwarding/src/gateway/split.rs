@@ -16,7 +16,7 @@ use quoris_resp::encoded::{bulk, elements, integer};
 use quoris_resp::{Protocol, Writer, encode_command};
 use quoris_topology::{ShardId, Topology};
 
-use super::Target;
+use super::{Owners, Target};
 
 pub struct Part {
     pub target: Target,
@@ -171,12 +171,13 @@ impl Split {
         (*remaining, *parts) = (SlotSet::all(), Parts::new());
     }
 
-    /// Chooses the next round of the command `args` in database `db`.
-    pub fn next(&mut self, args: &Args<'_>, db: u16, topology: &Topology) -> Next {
+    /// Chooses the next round of the command `args` in database `db`. The parts are valid only on
+    /// shards that have exactly the slots of `owners`.
+    pub fn next(&mut self, args: &Args<'_>, db: u16, topology: &Topology, owners: &Owners) -> Next {
         if self.is_final {
             return Next::Done(self.final_reply(db, topology));
         }
-        let owner = |slot| topology.shard_of(slot).map(|shard| shard.id);
+        let owner = |slot| owners.range_from(slot).0;
         let needs_ownership =
             matches!(self.coverage, Coverage::Slots { .. } | Coverage::Cursor { .. });
         // Any reply can make the other parts unnecessary.
@@ -197,10 +198,7 @@ impl Split {
                     self.merge.reset();
                     (*remaining, self.bytes) = (SlotSet::all(), 0);
                 }
-                parts.clear();
-                for slot in Slot::all() {
-                    parts.entry(owner(slot)).or_default().insert(slot);
-                }
+                parts.clone_from(owners.slots());
                 let is_due = |part: &SlotSet| part.iter().any(|slot| remaining.contains(slot));
                 // A shard would report keys again that have migrated to it.
                 if parts.values().any(|it| is_due(it) && !it.is_subset(remaining))
@@ -226,8 +224,8 @@ impl Split {
                     .collect()
             }
             Coverage::Cursor { first, last } => {
-                let (shard, following) = (owner(*first), Slot::all().skip(first.index()));
-                *last = following.take_while(|slot| owner(*slot) == shard).last().unwrap_or(*first);
+                let (shard, range_end) = owners.range_from(*first);
+                *last = range_end;
                 vec![(shard, None)]
             }
         };

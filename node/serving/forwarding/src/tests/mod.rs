@@ -467,6 +467,18 @@ fn parts_travel_together_and_are_settled_separately() {
 }
 
 #[test]
+fn slot_map_is_scanned_once_per_topology() {
+    let mut cluster = Cluster::new(3);
+    for scans in 1..=2 {
+        cluster.send(1, "keys k; keys k; flushdb sync");
+        cluster.round_trips(3);
+        assert_eq!(cluster.output(1), "*3+k+k+k *3+k+k+k +sync");
+        assert_eq!(cluster.forwarder.stats().slot_scans, scans);
+        cluster.forwarder.on_topology_changed(0);
+    }
+}
+
+#[test]
 fn split_write_times_out_only_after_its_other_parts_have_ended() {
     let mut cluster = Cluster::new(3);
     cluster.send(1, "flushdb sync");

@@ -121,7 +121,10 @@ async fn serve_job(
     let args = Args::new(&command, &spans);
     let mut split = Split::by_slot(merge, args.try_get(1), 0);
     loop {
-        let next = split.next(&args, db, &gateway.cluster.view.topology());
+        let next = {
+            let topology = gateway.cluster.view.topology();
+            split.next(&args, db, &topology, gateway.forwarder.borrow_mut().owners(&topology))
+        };
         let shard = match next {
             Next::Parts(parts) => parts[0].target.shard,
             Next::Done(reply) => return Some(ShardResponse { reply, keys: Vec::new() }),

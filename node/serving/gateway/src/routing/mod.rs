@@ -77,6 +77,8 @@ pub struct Routing {
     assigned_slots: RefCell<SlotSet>,
     /// The assigned slots that the shard's log also serves.
     owned_slots: RefCell<SlotSet>,
+    /// The first and the last slot of each of their ranges.
+    owned_bounds: RefCell<Vec<u32>>,
     is_single_shard: Cell<bool>,
     /// The colocation rules in the shard's log.
     placement: RefCell<Arc<Placement>>,
@@ -92,6 +94,7 @@ impl Routing {
         Routing {
             assigned_slots: RefCell::new(routes.owned_slots()),
             owned_slots: RefCell::new(routes.owned_slots()),
+            owned_bounds: RefCell::new(bounds_of(&routes.owned_slots())),
             is_single_shard: Cell::new(routes.is_single_shard()),
             routes: RefCell::new(routes),
             placement: RefCell::default(),
@@ -121,6 +124,7 @@ impl Routing {
         self.is_plain.set(placement.is_plain());
         self.placement.replace(placement);
         let owned = self.assigned_slots.borrow().iter().filter(|slot| serves(*slot)).collect();
+        *self.owned_bounds.borrow_mut() = bounds_of(&owned);
         *self.owned_slots.borrow_mut() = owned;
     }
 
@@ -148,9 +152,8 @@ impl Routing {
     /// Whether the shard owns exactly the slots of these inclusive ranges, and has this version of
     /// the colocation rules.
     pub(crate) fn has_ownership(&self, ownership: &wire::Ownership) -> bool {
-        let (owned, placement) = (self.owned_slots.borrow(), self.placement.borrow());
-        let bounds = owned.ranges().flat_map(|range| [range.start(), range.end()]);
-        bounds.map(|slot| u32::from(slot.number())).eq(ownership.slot_ranges.iter().copied())
+        let placement = self.placement.borrow();
+        *self.owned_bounds.borrow() == ownership.slot_ranges
             && placement.colocation().version == ownership.colocation_version
             && !placement.is_relocating()
     }
@@ -292,6 +295,11 @@ impl<'a> KeySlots<'a> {
 /// Whether it is `EVAL`, `FCALL` or one of their variants.
 pub(crate) fn runs_script(entry: &CommandInfo) -> bool {
     entry.uses_interpreter && entry.keys != Keys::None
+}
+
+fn bounds_of(slots: &SlotSet) -> Vec<u32> {
+    let bounds = slots.ranges().flat_map(|range| [range.start(), range.end()]);
+    bounds.map(|slot| slot.number().into()).collect()
 }
 
 /// Calls `visit` with the argument index of each key.

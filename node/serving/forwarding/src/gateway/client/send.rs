@@ -194,8 +194,9 @@ impl Client {
         let split = self.pipeline.split.as_mut().expect("a unit without a target is split");
         let command = self.pipeline.commands.slice(self.units[0].range.clone());
         let spans = parse_spans(&command);
+        let (args, topology) = (Args::new(&command, &spans), env.topology());
         let parts =
-            match split.next(&Args::new(&command, &spans), self.units[0].db, &env.topology()) {
+            match split.next(&args, self.units[0].db, &topology, forwarder.owners(&topology)) {
                 Next::Parts(parts) => parts,
                 Next::Done(reply) => return Err(Effect::reply(reply)),
                 Next::Unassigned => return Err(Effect::Error(Route::unassigned())),
@@ -233,6 +234,7 @@ impl Client {
             "only parts for different shards are in flight together"
         );
         forwarder.stats.requests += 1;
+        let ownership = needs_ownership.then(|| ownership(forwarder, &env.topology(), shard));
         let stream = forwarder.stream(shard).expect("the caller has found the stream");
         if !self.proxies.iter().any(|it| it.shard == shard && it.has_settings) {
             self.send_settings(stream, env.settings());
@@ -251,7 +253,7 @@ impl Client {
             elapsed_ms: elapsed.map_or(0, |elapsed| elapsed.as_millis() as u64),
             keeps_watches: pipeline.watched.contains(&shard),
             has_caching_override: pipeline.has_caching_override,
-            ownership: needs_ownership.then(|| ownership(&env.topology(), shard)),
+            ownership,
             is_routed: is_part || !env.is_single_shard(),
             acl_version: pipeline.acl_version,
         };
@@ -288,9 +290,9 @@ impl Route {
     }
 }
 
-fn ownership(topology: &Topology, shard: ShardId) -> wire::Ownership {
+fn ownership(forwarder: &mut Forwarder, topology: &Topology, shard: ShardId) -> wire::Ownership {
     wire::Ownership {
-        slot_ranges: topology.slot_bounds(shard),
+        slot_ranges: forwarder.owners(topology).bounds(shard),
         colocation_version: topology.colocation().version,
     }
 }
