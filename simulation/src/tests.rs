@@ -4,6 +4,7 @@ mod blocked_clients;
 mod lost_nodes;
 mod message_order;
 mod old_versions;
+mod pipelines;
 mod placement;
 mod round_trips;
 mod slow_commands;

@@ -16,7 +16,7 @@ pub(crate) const CHUNKS_MIN: usize = 12;
 pub(crate) const CHUNKS_MAX: usize = 60;
 
 /// On a shorter path the smallest window suffices, and the measurement is mostly noise.
-const ROUND_TRIP_MIN: Duration = Duration::from_millis(4);
+pub(crate) const ROUND_TRIP_MIN: Duration = Duration::from_millis(4);
 
 pub(crate) struct Window {
     chunk_bytes: usize,

@@ -23,6 +23,7 @@ pub use self::owners::Owners;
 pub use self::split::{Next, ShardMerge, Split};
 pub use self::unit::{Effect, Failure, ForwardedTransaction, Part, UnitKind, Watch};
 use crate::channel::{Link, Sender};
+use crate::window::ROUND_TRIP_MIN;
 use crate::{ClientId, StreamError};
 
 /// Further commands are rejected while those that wait for a leader take this many bytes.
@@ -73,6 +74,8 @@ struct Stream {
     epoch: u64,
     link: Link,
     is_confirmed: bool,
+    /// No response has arrived within [`ROUND_TRIP_MIN`].
+    is_distant: bool,
     /// The version of the ACL users that the leader was last told.
     acl_version: u64,
     /// The log entries whose delivery was last reported, and last awaited by the leader.
@@ -194,6 +197,7 @@ impl Forwarder {
             epoch,
             link,
             is_confirmed: false,
+            is_distant: link != Link::Local,
             acl_version,
             delivered_index: 0,
             awaited_index: 0,
@@ -290,6 +294,14 @@ impl Forwarder {
             (body, _) => return Ok(Some(Event::Client(message.client, body))),
         }
         Ok(None)
+    }
+
+    /// Records a response from `shard`. `elapsed` returns an upper bound on its round-trip time.
+    #[inline]
+    pub fn on_response(&mut self, shard: ShardId, elapsed: impl FnOnce() -> Duration) {
+        if let Some(stream) = self.stream(shard).filter(|it| it.is_distant) {
+            stream.is_distant = elapsed() >= ROUND_TRIP_MIN;
+        }
     }
 
     /// Records that the subscribers have the messages of this node's log up to entry `index`.
@@ -470,6 +482,10 @@ impl Forwarder {
             (topology.epoch(), Owners::of(topology))
         });
         owners
+    }
+
+    fn is_distant(&self, shard: ShardId) -> bool {
+        self.streams.iter().any(|it| it.is_distant && it.shard == shard)
     }
 
     fn set_held(&mut self, client: ClientId, bytes: Option<usize>) {

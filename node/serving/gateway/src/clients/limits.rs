@@ -366,6 +366,11 @@ impl Clients {
         self.memory_bytes() < self.output_budget_bytes() / 4
     }
 
+    /// Whether a client may take about 1.5 MiB for a pipeline to a distant leader.
+    pub(crate) fn admits_long_pipeline(&self) -> bool {
+        self.has_spare_memory() && self.output_budget_bytes() >= 16 << 20
+    }
+
     pub(crate) fn output_budget_bytes(&self) -> usize {
         self.client_memory_limit().unwrap_or(usize::MAX).min(self.output_bytes_max())
     }

@@ -50,6 +50,8 @@ use crate::session::{CloseState, ConnectionState, READ_BUFFER_BYTES, Retention, 
 const READ_AHEAD_BYTES: usize = 1 << 20;
 /// Limit on buffered input while forwarded commands wait for a leader.
 const HELD_READ_AHEAD_BYTES: usize = 4 << 10;
+/// Forwarded input of this size may be the beginning of a long pipeline.
+const LONG_INPUT_BYTES: usize = 4 << 10;
 /// A pipeline pauses at this many bytes of unread replies, unless its client has sent even more.
 const UNREAD_BYTES_MAX: u64 = 64 << 20;
 /// A client that accepts no output for this long may be blocked in a write of its own. Until then a
@@ -191,6 +193,10 @@ impl Connection<'_> {
     fn forward(&self, input: &[u8], progress: Progress) -> Progress {
         let session = self.session;
         forwarding::advance(self.gateway, session);
+        if input.len() > LONG_INPUT_BYTES && self.awaits_distant_leader() {
+            // The task then collects the input for the next request.
+            session.transport.wake();
+        }
         if session.input.len() == 0 {
             return progress;
         }
@@ -298,6 +304,7 @@ impl Connection<'_> {
                     return Poll::Ready(());
                 }
             }
+            ConnectionState::Batch if self.awaits_distant_leader() => self.collect_input(cx),
             ConnectionState::FirstAttempt => {
                 // If the attempt finds nothing, the next entry could serve the client before this
                 // task runs again.
@@ -330,6 +337,29 @@ impl Connection<'_> {
             _ => {}
         }
         Poll::Pending
+    }
+
+    fn awaits_distant_leader(&self) -> bool {
+        let client = self.session.standalone();
+        client.is_some_and(|it| it.borrow().awaits_distant_leader(&self.gateway.forwarder.borrow()))
+    }
+
+    /// Buffers the input for a long pipeline while the previous one is in flight. A client has one
+    /// request per round trip, which would otherwise hold no more than one read.
+    #[cold]
+    fn collect_input(&self, cx: &mut Context<'_>) {
+        let session = self.session;
+        let Some(client) = session.standalone() else { return };
+        let bytes_max = client.borrow_mut().lengthen_next_pipeline();
+        while session.input.len() < bytes_max
+            && self.gateway.clients.admits_long_pipeline()
+            && (session.read_ahead.bytes() > 0 || self.poll_read_ahead(cx).is_ready())
+            && let Some(chunk) = session.read_ahead.pop()
+        {
+            session.input.append(&chunk);
+            self.begin_input();
+            self.gateway.service.note_allocation(chunk.len());
+        }
     }
 
     fn is_replica(&self) -> bool {

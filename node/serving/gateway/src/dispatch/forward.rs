@@ -166,7 +166,7 @@ impl Runner<'_> {
     /// Whether no further command may follow those in the open batch, or those collected.
     pub(super) fn is_batch_full(&self) -> bool {
         match self.session.standalone() {
-            Some(client) => client.borrow().is_full(),
+            Some(client) => client.borrow().is_full(|| self.gateway.clients.admits_long_pipeline()),
             None => self.gateway.service.make_room(true).is_err(),
         }
     }

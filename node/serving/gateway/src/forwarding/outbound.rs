@@ -222,6 +222,9 @@ fn on_client_message(gateway: &Rc<Gateway>, shard: ShardId, client: u64, body: B
     if let Body::Response(wire::Response { log_index: log_index @ 1.., .. }) = body {
         super::client::record_write(gateway, &session, shard, log_index);
     }
+    if let (Body::Response(_), Some(started_at)) = (&body, client.borrow().started_at()) {
+        gateway.forwarder.borrow_mut().on_response(shard, || started_at.elapsed());
+    }
     client.borrow_mut().on_message(&mut gateway.forwarder.borrow_mut(), shard, body);
     advance(gateway, &session);
 }

@@ -33,6 +33,8 @@ use crate::{ClientId, PAYLOAD_BYTES_MAX};
 /// No further units are collected beyond this size or number.
 const PIPELINE_BYTES_MAX: usize = 256 << 10;
 const PIPELINE_UNITS_MAX: usize = 1024;
+/// The number for a client that waits for a distant leader, and so has few requests per second.
+const LONG_PIPELINE_UNITS_MAX: usize = 8192;
 
 /// A buffer with more unused capacity is shrunk, because only its length counts as client memory.
 const SPARE_BYTES_MAX: usize = 16 << 10;
@@ -121,6 +123,8 @@ struct Pipeline {
     has_timed_out: bool,
     /// How many transactions across shards have timed out since the last one that completed.
     transaction_timeouts: u8,
+    /// How many of its requests could have more than [`PIPELINE_UNITS_MAX`] units.
+    long_requests: u8,
     /// A [`Failure`] has been delivered.
     has_failed: bool,
     /// Its only unit is a `WATCH`.
@@ -142,6 +146,8 @@ pub struct Client {
     is_submitted: bool,
     /// The coordinator counts it as blocked.
     is_waiter: bool,
+    /// The limit on the units of its next pipeline is raised.
+    is_lengthened: bool,
     last_number: u64,
     proxies: Vec<RemoteProxy>,
     watch: Option<Watch>,
@@ -193,10 +199,25 @@ impl Client {
         self.buffer.get(self.units.front()?.range.clone())
     }
 
-    /// Whether no further unit may be added.
+    /// Whether no further unit may be added. `has_memory` tells whether a long pipeline is affordable.
     #[inline]
-    pub fn is_full(&self) -> bool {
-        self.buffer.len() > PIPELINE_BYTES_MAX || self.units.len() >= PIPELINE_UNITS_MAX
+    pub fn is_full(&self, has_memory: impl FnOnce() -> bool) -> bool {
+        self.buffer.len() > PIPELINE_BYTES_MAX
+            || self.units.len() >= PIPELINE_UNITS_MAX
+                && !(self.is_lengthened
+                    && self.units.len() < LONG_PIPELINE_UNITS_MAX
+                    && has_memory())
+    }
+
+    /// Whether it has one request in flight, whose leader is distant.
+    pub fn awaits_distant_leader(&self, forwarder: &Forwarder) -> bool {
+        matches!(self.requests[..], [request] if forwarder.is_distant(request.shard))
+    }
+
+    /// Lets the next pipeline have more units, and returns the bytes of input that can fill it.
+    pub fn lengthen_next_pipeline(&mut self) -> usize {
+        self.is_lengthened = true;
+        PIPELINE_BYTES_MAX
     }
 
     /// Ends the collection of units. Returns false if there are none.
@@ -211,7 +232,7 @@ impl Client {
         }
         self.pipeline.commands = std::mem::take(&mut self.buffer).into();
         (self.pipeline.started_at, self.pipeline.acl_version) = (Some(now), forwarder.acl_version);
-        self.phase = Phase::Ready;
+        (self.phase, self.is_lengthened) = (Phase::Ready, false);
         true
     }
 

@@ -16,10 +16,14 @@ use quoris_topology::{ShardId, Topology};
 use quoris_transactions::coordinator::Options;
 use tokio::time::Instant;
 
-use super::{Client, PIPELINE_BYTES_MAX, Phase, RemoteProxy, Request};
+use super::{Client, PIPELINE_BYTES_MAX, PIPELINE_UNITS_MAX, Phase, RemoteProxy, Request};
 use crate::gateway::split::{Next, Split};
 use crate::gateway::unit::{Effect, UnitKind};
 use crate::gateway::{Forwarder, HELD_BYTES_MAX, Stream};
+
+/// This many requests of a pipeline may exceed [`PIPELINE_UNITS_MAX`]. Each sends all unexecuted units
+/// again.
+const LONG_REQUESTS_MAX: u8 = 4;
 
 /// A [`Client`]'s view of its node and its connection. The client and the
 /// [`Forwarder`] are borrowed during these calls.
@@ -133,6 +137,9 @@ impl Client {
                 return Ok(());
             }
         }
+        if self.units.len() > PIPELINE_UNITS_MAX {
+            self.limit_long_request();
+        }
         if forwarder.is_connected(target.shard) {
             let commands = self.sent_commands();
             self.send(forwarder, target, commands, env);
@@ -140,6 +147,15 @@ impl Client {
             self.hold(forwarder, target.shard);
         }
         Ok(())
+    }
+
+    /// Shortens the request of a long pipeline if leaders keep executing only short prefixes of it.
+    fn limit_long_request(&mut self) {
+        if self.pipeline.long_requests < LONG_REQUESTS_MAX {
+            self.pipeline.long_requests += 1;
+        } else {
+            self.units.range_mut(PIPELINE_UNITS_MAX..).for_each(|unit| unit.is_sent = false);
+        }
     }
 
     fn route_first(&self, forwarder: &Forwarder, env: &impl Environment) -> Route {
