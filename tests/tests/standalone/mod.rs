@@ -21,6 +21,7 @@ mod large_inputs;
 mod large_values;
 mod memory;
 mod merging;
+mod moves;
 mod outages;
 mod pipelines;
 mod pops;

@@ -401,7 +401,7 @@ impl Plan {
         Answer::Merged(merge, groups.into_iter().map(|group| group.0).collect())
     }
 
-    /// Adds the reads that a call needs. Equal moves have preceded it `position` times.
+    /// Adds the reads that a call needs. Requests with equal moves have preceded it `position` times.
     #[inline]
     fn ask_inspection(&mut self, view: CallView<'_>, position: usize) {
         let CallView { call, args, keys, .. } = view;

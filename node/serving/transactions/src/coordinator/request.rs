@@ -44,7 +44,7 @@ pub struct Options {
     pub no_touch: bool,
     /// The client can send the units in smaller requests, or one shard at a time.
     pub is_divisible: bool,
-    /// Although it is divisible, it takes units that need copies.
+    /// Although it is divisible, it takes units that need copies, or moves across shards.
     pub allows_copies: bool,
     /// A leader has returned its first unit, because a script needs keys of other slots.
     pub has_undeclared_keys: bool,
@@ -118,7 +118,7 @@ pub(super) enum Class {
     Dependent,
     /// Pops of one element, and reads of consumer groups.
     Pop,
-    /// This very command, in this database.
+    /// These very moves, in this database. No key occurs twice among them.
     Move(u16, Bytes),
     #[default]
     Alone,
@@ -153,6 +153,8 @@ pub struct Request {
     pub(super) undeclared: BTreeMap<(u16, Vec<u8>), Key>,
     /// The sum of their [`name_cost_bytes`].
     pub(super) undeclared_bytes: usize,
+    /// The keys of the moves with which a divisible request begins, and their indexes in `keys`.
+    moved: BTreeMap<LockId, usize>,
     /// A unit has keys on several shards.
     spans_shards: bool,
     /// It gives the time to a script without keys, and logs its messages.
@@ -229,6 +231,7 @@ impl Request {
         } else {
             self.calls.truncate(call_count);
             self.keys.truncate(key_count);
+            self.moved.retain(|_, index| *index < key_count);
         }
         result
     }
@@ -286,21 +289,40 @@ impl Request {
         let (spans, keys) =
             (self.spans.len()..self.spans.len() + args.len(), first_key..self.keys.len());
         let call = Call { command, db, method, bytes, spans, keys };
-        // The scripts of colocated keys run on their shard, where they need not declare them.
-        let is_copyable = || {
-            let is_spread = |key: &Key| {
-                topology.colocation().colocated_slot(key.db, args.get(key.index)).is_none()
-            };
-            let keys = &self.keys[first_key..];
-            method == Method::Copy
-                && self.options.allows_copies
-                && (self.options.has_undeclared_keys || keys.iter().any(is_spread))
-        };
-        if self.options.is_divisible && !call.is_mergeable() && !is_copyable() {
+        if self.options.is_divisible && !self.admit_to_run(&call, args, topology) {
             return Err(Refusal::Unsupported);
         }
         self.calls.push(call);
         Ok(())
+    }
+
+    /// Returns whether a divisible request can take a call, whose keys have been added.
+    ///
+    /// A move across shards joins only other moves, with other keys. It then needs no copy, and the
+    /// workers of one queue still share a transaction.
+    fn admit_to_run(&mut self, call: &Call, args: &Args<'_>, topology: &Topology) -> bool {
+        let keys = &self.keys[call.keys.clone()];
+        if self.options.allows_copies && self.moved.len() == 2 * self.calls.len() {
+            if let [source, target] = keys
+                && call.is_move(args)
+                && self.calls.first().is_none_or(|first| first.db == call.db)
+                && source.id != target.id
+                && keys.iter().all(|key| !self.moved.contains_key(&key.id))
+            {
+                self.moved.extend(keys.iter().map(|key| key.id).zip(call.keys.clone()));
+                return true;
+            }
+            if self.calls.iter().any(Call::moves_across_shards) {
+                return false;
+            }
+        }
+        // The scripts of colocated keys run on their shard, where they need not declare them.
+        let is_spread =
+            |key: &Key| topology.colocation().colocated_slot(key.db, args.get(key.index)).is_none();
+        call.is_mergeable()
+            || call.method == Method::Copy
+                && self.options.allows_copies
+                && (self.options.has_undeclared_keys || keys.iter().any(is_spread))
     }
 
     fn add_conditions(
@@ -503,8 +525,14 @@ impl Request {
                     ..
                 },
             ] => Class::Pop,
-            [Call { method: Method::Inspect(Inspection::MoveElement { .. }), db, bytes, .. }] => {
-                Class::Move(*db, self.bytes.slice(bytes.clone()))
+            calls @ [first, ..]
+                if (calls.len() == 1 || self.options.is_divisible)
+                    && calls.iter().any(Call::moves_across_shards) =>
+            {
+                Class::Move(
+                    first.db,
+                    self.bytes.slice(first.bytes.start..).slice(..self.size_bytes()),
+                )
             }
             _ => Class::Alone,
         };
@@ -571,6 +599,18 @@ impl Key {
 }
 
 impl Call {
+    /// Whether it moves one element between two lists, on one shard or across shards.
+    fn is_move(&self, args: &Args<'_>) -> bool {
+        let declared = || method::declared(self.command, args, self.keys.len());
+        self.moves_across_shards()
+            || self.is_mergeable()
+                && matches!(declared(), Method::Inspect(Inspection::MoveElement { .. }))
+    }
+
+    fn moves_across_shards(&self) -> bool {
+        matches!(self.method, Method::Inspect(Inspection::MoveElement { .. }))
+    }
+
     fn is_mergeable(&self) -> bool {
         let spec = &self.command.spec;
         matches!(self.method, Method::Whole | Method::Split(_) | Method::Publish)
