@@ -446,7 +446,7 @@ pub struct Request {
     pub db: u32,
     #[prost(bool, tag = "4")]
     pub resp3: bool,
-    /// `commands` is one blocking command.
+    /// `commands` is one blocking command, or several pops of which only the first may block.
     #[prost(bool, tag = "5")]
     pub may_block: bool,
     /// How much of its timeout has elapsed.

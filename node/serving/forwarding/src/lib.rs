@@ -90,9 +90,6 @@ mod window;
 
 pub use self::channel::{Link, PAYLOAD_BYTES_MAX, Reassembly};
 
-/// The cluster version from which leaders accept several pops in one request.
-pub const PIPELINED_POPS: u32 = quoris_types::version::SAFE_DEFAULTS;
-
 /// A client's ID on its gateway. Messages about a whole stream have 0.
 pub type ClientId = u64;
 

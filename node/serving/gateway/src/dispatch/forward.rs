@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quoris_engine::spec::{Group, ScriptRole, Traits};
 use quoris_engine::{Args, Run, error, options};
-use quoris_forwarding::PIPELINED_POPS;
 use quoris_forwarding::gateway::{Client, Effect, ForwardedTransaction, Part, UnitKind};
 use quoris_resp::{encode_command, parse_i64};
 use quoris_shard_api::{ItemKind, Keys, Request, Transaction};
+use quoris_types::version::PIPELINED_POPS;
 
 use super::checks::{Checked, Refusal};
 use super::flush::Indexes;

@@ -51,7 +51,7 @@ pub struct RequestMarker {
     pub id: RequestId,
     /// The protocol of its replies.
     pub protocol: Protocol,
-    /// The request is one blocking command, which counts as executed only if it finds data.
+    /// The request consists of blocking commands, which count as executed only if they find data.
     pub may_block: bool,
 }
 
