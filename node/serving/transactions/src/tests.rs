@@ -19,6 +19,7 @@ use quoris_engine::transactions::{
     Clones, CommandList, PartCommand, Record, RemoteCall, Scratch, request_id,
 };
 use quoris_engine::{Engine, Interests, ReadParams, Seeds, Settings, Stamp, VERSION};
+use quoris_proto::forwarding::step::Kind;
 use quoris_resp::encoded::{bulk, elements, integer};
 use quoris_resp::{Writer, encode_command, split_reply};
 use quoris_topology::{Address, Change, ClusterId, NodeId, Plan, PlanOptions, ShardId, Topology};
@@ -112,6 +113,37 @@ fn a_late_attempt_does_not_wait_for_a_hung_shard_beyond_the_request_timeout() {
                 _ => panic!("the request has ended otherwise"),
             }
         }
+    }
+}
+
+#[test]
+fn runs_of_moves_share_a_transaction_only_if_they_skip_the_same_units() {
+    let World { topology, now, .. } = World::new(1);
+    let moves = [0, 1, 2].map(|list| encode(&[format!("RPOPLPUSH {{b}}{list} {{c}}{list}")]));
+    let unit_bytes = moves[0].len();
+    for (second_run, expected_moves) in [(&[0, 2][..], 4), (&[0, 1, 2][..], 2)] {
+        let mut coordinator = Coordinator::new(1);
+        for (client, run) in [(1, &[0, 2][..]), (2, second_run)] {
+            let options =
+                Options { client, is_divisible: true, allows_copies: true, ..Options::default() };
+            let mut request = Request::new(options, moves.concat().into(), run.len());
+            for unit in run {
+                request.add_unit(unit * unit_bytes..(unit + 1) * unit_bytes, 0, &topology).unwrap();
+            }
+            let shards = request.find_shards();
+            coordinator.submit(request, shards, now);
+        }
+        let (cx, mut started_moves) = (Context::from_waker(Waker::noop()), 0);
+        while let Poll::Ready(output) = coordinator.poll(&cx, &LIMITS, now) {
+            if let coordinator::Output::Send(_, _, Step { kind: Some(Kind::Lock(lock)), .. }) =
+                output
+            {
+                CommandList::for_each(&lock.reads, |read| {
+                    started_moves += usize::from(read.args.get(0) == b"LINDEX");
+                });
+            }
+        }
+        assert_eq!(started_moves, expected_moves, "{second_run:?}");
     }
 }
 

@@ -119,7 +119,7 @@ pub(super) enum Class {
     /// Pops of one element, and reads of consumer groups.
     Pop,
     /// These very moves, in this database. No key occurs twice among them.
-    Move(u16, Bytes),
+    Move(u16, Vec<Bytes>),
     #[default]
     Alone,
 }
@@ -529,10 +529,9 @@ impl Request {
                 if (calls.len() == 1 || self.options.is_divisible)
                     && calls.iter().any(Call::moves_across_shards) =>
             {
-                Class::Move(
-                    first.db,
-                    self.bytes.slice(first.bytes.start..).slice(..self.size_bytes()),
-                )
+                // The bytes between two calls can hold units that are not part of the request.
+                let moves = calls.iter().map(|call| self.bytes.slice(call.bytes.clone()));
+                Class::Move(first.db, moves.collect())
             }
             _ => Class::Alone,
         };
