@@ -56,8 +56,8 @@ pub trait Client: 'static {
     /// effect and no reply, and ends the request.
     fn on_script_withdrawn(&self) {}
 
-    /// Its [pipelined pops](crate::Writes::submit_behind_pop) have not run, because one has
-    /// found nothing. `commands` has the RESP encoding of each. They precede the rest of its input.
+    /// Its [pipelined pops](crate::Writes::submit_behind_pop) have not run.
+    /// `commands` has the RESP encoding of each. They precede the rest of its input.
     fn on_pops_withdrawn(&self, _commands: &[Vec<u8>]) {}
 }
 

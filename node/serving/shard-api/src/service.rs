@@ -263,8 +263,12 @@ pub trait Writes<C> {
 
     /// Adds a blocking write directly behind another one of the same client. It runs only if that one
     /// does not block, and is otherwise [withdrawn](crate::Client::on_pops_withdrawn). So is a forwarded
-    /// one that finds nothing itself.
+    /// one that finds nothing itself, or whose client has been closed or unblocked.
     fn submit_behind_pop(&self, client: &Rc<C>, request: &Request<'_>);
+
+    /// Whether the open batch is small enough for [`Writes::submit_behind_pop`]. That has it executed
+    /// like one with scripts, whose forwarded requests share one limit on their stored replies.
+    fn has_room_behind_pop(&self) -> bool;
 
     /// Adds a transaction to the open batch. `exec` is its `EXEC`. A command for which
     /// `rejection_for` returns an error is replaced by that error reply.

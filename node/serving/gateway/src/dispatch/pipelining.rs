@@ -1,17 +1,16 @@
 //! Keeps the commands that follow a pipelined write in its batch, so that the pipeline needs one
 //! commit. See [`Pipelining`] for node commands.
 
-use std::cell::RefCell;
-
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::{Args, CommandError};
 use quoris_forwarding::gateway::{Client, UnitKind};
 use quoris_resp::{Writer, encode_command};
 use quoris_shard_api::error::NO_DISK_SPACE;
 use quoris_shard_api::{ItemKind, Request, Transaction};
+use quoris_topology::ShardId;
 
 use super::run::{Runner, StepResult};
-use crate::forwarding::{has_shard_of, is_congested};
+use crate::forwarding::{is_congested, is_on_shard, shard_of};
 use crate::gateway::chunk::ParsedCommand;
 use crate::registry::{CommandEntry, Pipelining};
 use crate::session::{ConnectionState, apply_reply_mode};
@@ -26,24 +25,33 @@ impl Runner<'_> {
     /// Withdrawn pops are dispatched again. Their number is therefore limited by that of the pops
     /// since the last withdrawal, which keeps the total work linear. A proxy leaves that to its gateway.
     #[cold]
-    pub(super) fn may_follow_pop(&self, parsed: &ParsedCommand, args: &Args<'_>) -> bool {
-        let entry = parsed.command_index.map(|index| self.gateway.registry.entry(index));
+    pub(super) fn may_follow_pop(&mut self, parsed: &ParsedCommand, args: &Args<'_>) -> bool {
+        let Runner { gateway, session, .. } = *self;
+        let entry = parsed.command_index.map(|index| gateway.registry.entry(index));
         let Some(entry) =
             entry.filter(|it| it.command.is_write() && !it.has_handler && it.may_block(args))
         else {
             return false;
         };
-        let Runner { gateway, session, .. } = *self;
         if let Some(proxy) = session.proxy() {
-            return !is_congested(gateway, &proxy.stream);
+            return gateway.service.has_room_behind_pop() && !is_congested(gateway, &proxy.stream);
         }
-        let shares_request = |client: &RefCell<Client>| {
-            let is_together = |first| has_shard_of(gateway, session, (entry, args), first);
-            gateway.routing.is_single_shard()
-                || client.borrow().first_collected().is_some_and(is_together)
-        };
         self.pop_count < POPS_MIN.max(session.pipeline.pop_streak() / 2)
-            && session.standalone().is_none_or(shares_request)
+            && match session.standalone() {
+                Some(_) if gateway.routing.is_single_shard() => true,
+                Some(client) => self
+                    .first_pop_shard(&client.borrow())
+                    .is_some_and(|shard| is_on_shard(gateway, session, (entry, args), shard)),
+                None => gateway.service.has_room_behind_pop(),
+            }
+    }
+
+    /// The one shard that has the keys of the first pop that `client` has collected.
+    fn first_pop_shard(&mut self, client: &Client) -> Option<ShardId> {
+        if self.pop_shard.is_none() {
+            self.pop_shard = shard_of(self.gateway, self.session, client.first_collected()?);
+        }
+        self.pop_shard
     }
 
     /// Adds a write that may block to the open batch.

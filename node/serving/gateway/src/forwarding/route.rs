@@ -221,18 +221,21 @@ impl Gateway {
     }
 }
 
-/// Whether the keys of a command are all on the one shard that has those of the encoded `other`.
-pub(crate) fn has_shard_of(
+/// The shard of an encoded command whose keys are in one slot.
+pub(crate) fn shard_of(gateway: &Gateway, session: &Session, command: &[u8]) -> Option<ShardId> {
+    ClientView { gateway, session }.shard_of(command, session.options.db.get())
+}
+
+/// Whether the keys of a command are all on `shard`.
+pub(crate) fn is_on_shard(
     gateway: &Gateway,
     session: &Session,
     (entry, args): (&CommandEntry, &Args<'_>),
-    other: &[u8],
+    shard: ShardId,
 ) -> bool {
     let (topology, db) = (gateway.cluster.view.topology(), session.options.db.get());
     let owner = |index| topology.shard_of(topology.colocation().slot_of(db, args.get(index)));
-    ClientView { gateway, session }.shard_of(other, db).is_some_and(|shard| {
-        !entry.any_key(args, |index| owner(index).is_none_or(|it| it.id != shard))
-    })
+    !entry.any_key(args, |index| owner(index).is_none_or(|it| it.id != shard))
 }
 
 /// A ping to a hung leader fails seconds before its stream does.

@@ -114,6 +114,10 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         self.blocked.extend_first_attempt(client.id());
     }
 
+    fn has_room_behind_pop(&self) -> bool {
+        !self.open_batch.borrow().is_full(|| 0)
+    }
+
     fn submit_transaction(
         &self,
         client: &Rc<F::Client>,

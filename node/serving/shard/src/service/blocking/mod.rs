@@ -23,7 +23,7 @@
 //!
 //! Consecutive pops of a pipeline share a batch. It is [executed](super::scripts) before it is
 //! proposed, so that the pops behind one that blocks can be returned to their connection. A forwarded
-//! pop that follows another one is returned instead of blocking.
+//! pop that follows another one is returned instead of blocking, or if its client has left.
 //!
 //! Stream readers use the same queues; [`streams`] describes the differences.
 //!

@@ -130,6 +130,11 @@ impl<C: Client> BlockedClients<C> {
         self.first_attempts.borrow_mut().entry(client).and_modify(|it| it.following += 1);
     }
 
+    /// Whether the client has been unblocked while its first attempt is in flight.
+    pub(crate) fn is_unblocked_early(&self, client: ClientId) -> bool {
+        self.first_attempts.borrow().get(&client).is_some_and(|it| it.early_unblock.is_some())
+    }
+
     /// Passes the arrival of a command that was served to the next one. Returns false if none follows.
     pub(crate) fn advance_first_attempt(&self, client: ClientId) -> bool {
         let mut arrivals = self.first_attempts.borrow_mut();

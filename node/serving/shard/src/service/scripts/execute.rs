@@ -201,7 +201,9 @@ impl<'a, F: Frontend> Executor<'a, F> {
             self.protocol = client.protocol();
             service.set_running(range.request);
             while let Some(first) = indexes.next() {
-                if self.blocked_client == Some(client.id()) {
+                if self.blocked_client == Some(client.id())
+                    || range.request.is_some() && self.has_left_after_pop(client)
+                {
                     self.execution.items.push(None);
                     continue;
                 }
@@ -258,6 +260,13 @@ impl<'a, F: Frontend> Executor<'a, F> {
         }
         self.sink.finish(None);
         (self.execution, stop)
+    }
+
+    /// Whether a proxy whose pop has run is closed or unblocked. Its further pops are then left to its
+    /// gateway, because their elements might reach nobody.
+    fn has_left_after_pop(&self, client: &F::Client) -> bool {
+        self.popping_client == Some(client.id())
+            && (!client.is_open() || self.service.blocked.is_unblocked_early(client.id()))
     }
 
     /// Whether the request `next` and those after it belong in another entry. `reply_bytes` is the size of
