@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help verify fix build-tests test test-all test-extended test-clients test-deploy dist test-dist tools proto dashboard docs run bench instructions sim mutants coverage oracle differential operator sanitize fuzz soak
+.PHONY: help verify fix build-tests test test-all test-extended test-clients test-long test-deploy dist test-dist tools proto dashboard docs run bench instructions sim mutants coverage oracle differential operator sanitize fuzz soak
 
 CARGO ?= cargo
 PORT ?= 7400
@@ -65,6 +65,9 @@ test-extended: tools ## Run the slow tests, the comparisons with Redis, the end-
 test-clients: tools ## Test client libraries, the examples, the manual and the dashboard in a browser
 	@.ci/test clients $(TESTS)
 
+test-long: tools ## Run the tests that fill whole nodes or take too long for CI
+	@.ci/test long $(TESTS)
+
 # The scripts exit with 77 if Docker or Kubernetes does not start. Any other failure stops the loop,
 # and so does that one with REQUIRE_CONTAINERS=1.
 test-deploy: tools ## Test the package scripts, the container image, the Compose files and the Helm chart (requires root)
@@ -74,7 +77,7 @@ test-deploy: tools ## Test the package scripts, the container image, the Compose
 	    QUORIS_BIN_DIR=$(BIN_DIR) $$script || { [ $$? = 77 ] && [ -z "$(REQUIRE_CONTAINERS)" ] || exit 1; echo "SKIPPED $$script"; }; \
 	done
 
-test-all: test test-extended test-clients test-deploy ## Run all tests
+test-all: test test-extended test-clients test-long test-deploy ## Run all tests
 
 dist: ## Build the release artifacts in target/dist; ARTIFACTS='archive deb chart image' selects some
 	deploy/dist.sh $(ARTIFACTS)

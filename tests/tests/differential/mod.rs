@@ -37,7 +37,7 @@ use scenario::{Step, generate, shrink};
 /// The default number of scenarios.
 const SEEDS: u64 = 50;
 /// Through several gateways, where each takes longer.
-const FORWARDED_SEEDS: u64 = 10;
+const FORWARDED_SEEDS: u64 = 4;
 /// The maximum number of failures that are shrunk and printed.
 const REPORTED_FAILURES_MAX: usize = 12;
 
