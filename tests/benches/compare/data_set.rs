@@ -59,7 +59,7 @@ impl Type {
     }
 }
 
-/// What has a TTL.
+/// The part of a value that has a TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ttl {
     None,

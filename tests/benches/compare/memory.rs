@@ -25,7 +25,7 @@ const ELEMENT_COUNTS: [usize; 5] = [1, 3, 10, 100, 1000];
 const MIXED_BYTES: &[usize] = &[8, 20, 8, 80, 40, 8, 500];
 const ELEMENT_BYTES: [&[usize]; 4] = [&[8], &[80], &[500], MIXED_BYTES];
 
-/// What a result counts.
+/// The unit of a result.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Item {
     Key,

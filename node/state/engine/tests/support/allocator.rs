@@ -10,7 +10,7 @@ use quoris_types::size_class;
 pub struct Allocations {
     /// Allocated minus freed. Negative if the call has freed memory from before it.
     live: isize,
-    /// The same, with each allocation rounded up to the size class of the server's allocator.
+    /// The bytes that remain allocated, rounded up to the size classes of the server's allocator.
     pub retained: isize,
     pub peak: usize,
     pub largest: usize,

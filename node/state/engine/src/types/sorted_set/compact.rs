@@ -24,7 +24,7 @@ const TWO_BYTE_LENGTH: u8 = 31;
 
 /// The least that an element takes in addition to its member.
 const OVERHEAD_BYTES_MIN: usize = 2;
-/// What an element counts toward [`Compact::nominal_bytes`] in addition to its member.
+/// The bytes of each score in [`Compact::nominal_bytes`].
 const NOMINAL_OVERHEAD_BYTES: usize = 9;
 
 /// A small sorted set, whose members are shorter than 64 KiB.
