@@ -99,9 +99,12 @@ fn load_listpack<'a>(
         let [member, score] = pair?;
         let score = score_of(score)?;
         let is_new = filter.insert_if_certainly_new(member);
+        let is_last = last.is_none_or(|last| precedes(last, (score, member)));
+        if is_last {
+            last = Some((score, member));
+        }
         require_unique(member.with_bytes(|bytes| {
-            if is_new && last.is_none_or(|last| precedes(last, (score, member))) {
-                last = Some((score, member));
+            if is_new && is_last {
                 return Ok(builder.zset_append_unchecked(&mut set, bytes, score));
             }
             if set.len() > UNSORTED_LEN_MAX {
@@ -162,5 +165,23 @@ fn read_text_score(input: &mut Input<'_>) -> Result<f64, RdbError> {
         254 => Ok(f64::INFINITY),
         255 => Ok(f64::NEG_INFINITY),
         len => parse_score(input.take(len.into())?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::KeyHasher;
+
+    /// The first two members have the same fingerprint.
+    #[test]
+    fn unsorted_listpack_is_sorted_after_a_suspected_duplicate() {
+        let members: [(&[u8], i64); 3] = [(b"a:session", 1), (b"b:session", 3), (b"c", 2)];
+        let pairs = members
+            .into_iter()
+            .map(|(member, score)| Ok([Element::from_bytes(member), Element::Integer(score)]));
+        let builder = ValueBuilder::new(&KeyHasher::new([3; 16]));
+        let set = load_listpack(pairs, Some(6), &builder).unwrap();
+        assert!(set.iter_ranks(0, 3).map(|it| it.score).eq([1.0, 2.0, 3.0]));
     }
 }
