@@ -263,7 +263,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
     }
 
     /// Whether a proxy whose pop has run is closed or unblocked. Its further pops are then left to its
-    /// gateway, because their elements might reach nobody.
+    /// gateway, because the client might not receive their elements.
     fn has_left_after_pop(&self, client: &F::Client) -> bool {
         self.popping_client == Some(client.id())
             && (!client.is_open() || self.service.blocked.is_unblocked_early(client.id()))
