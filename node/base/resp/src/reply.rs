@@ -185,7 +185,10 @@ pub fn split_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
         let (&kind, rest) = replies.get(position..)?.split_first()?;
         let line = &rest[..rest.iter().position(|byte| *byte == b'\r')?];
         // A negative length is a null.
-        let length = || crate::parse_i64(line).map(|length| usize::try_from(length).ok());
+        let length = || match *line {
+            [digit @ b'0'..=b'9'] => Some(Some(usize::from(digit - b'0'))),
+            _ => crate::parse_i64(line).map(|length| usize::try_from(length).ok()),
+        };
         let (body_bytes, children) = match kind {
             b'$' | b'!' | b'=' => (length()?.map_or(0, |length| length + 2), 0),
             b'*' | b'~' | b'>' => (0, length()?.unwrap_or(0)),

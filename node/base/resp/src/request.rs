@@ -12,6 +12,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use crate::number::parse_i64;
+use crate::writer::append_header;
 
 /// Where one argument lies in the buffer that was parsed, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -213,19 +214,24 @@ impl RequestParser {
     }
 }
 
-/// The fast path for a complete request of up to nine arguments of up to 999 bytes, which is within
-/// the limits before authentication. Returns its length, or `None` for any other input.
+/// The fast path for a complete request of up to 99 arguments of up to 999 bytes, which is within the
+/// limit on bytes before authentication. Returns its length, or `None` for any other input.
 #[inline(always)]
 #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
 fn parse_short_request(buffer: &[u8], limits: &Limits, spans: &mut Vec<Span>) -> Option<usize> {
-    let &[b'*', count @ b'1'..=b'9', b'\r', _] = buffer.first_chunk()? else { return None };
-    if limits.arguments_max < 9 || limits.bulk_bytes_max < 999 {
+    let digit = |byte: u8| u32::from(byte - b'0');
+    let (count, mut position) = match *buffer.first_chunk()? {
+        [b'*', a @ b'1'..=b'9', b'\r', _] => (digit(a), 4),
+        [b'*', a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r'] if limits.authenticated => {
+            (digit(a) * 10 + digit(b), 5)
+        }
+        _ => return None,
+    };
+    if limits.arguments_max < count || limits.bulk_bytes_max < 999 {
         return None;
     }
-    let digit = |byte: u8| u32::from(byte - b'0');
-    let mut position = 4;
     spans.clear();
-    for _ in b'0'..count {
+    for _ in 0..count {
         // The shortest argument is `$0\r\n\r\n`.
         let (len, line_bytes) = match *buffer.get(position as usize..position as usize + 6)? {
             [b'$', a @ b'0'..=b'9', b'\r', ..] => (digit(a), 4),
@@ -377,14 +383,9 @@ pub fn encode_command<'a, I>(out: &mut Vec<u8>, arguments: I)
 where
     I: ExactSizeIterator<Item = &'a [u8]>,
 {
-    let mut digits = itoa::Buffer::new();
-    out.push(b'*');
-    out.extend_from_slice(digits.format(arguments.len()).as_bytes());
-    out.extend_from_slice(b"\r\n");
+    append_header(out, b'*', arguments.len() as i64);
     for argument in arguments {
-        out.push(b'$');
-        out.extend_from_slice(digits.format(argument.len()).as_bytes());
-        out.extend_from_slice(b"\r\n");
+        append_header(out, b'$', argument.len() as i64);
         out.extend_from_slice(argument);
         out.extend_from_slice(b"\r\n");
     }

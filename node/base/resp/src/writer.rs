@@ -186,21 +186,9 @@ impl<'a> Writer<'a> {
         if !self.reserve(bytes.len() + 16) {
             return;
         }
-        match bytes.len() {
-            len @ 0..10 => self.out.extend_from_slice(&[b'$', b'0' + len as u8, b'\r', b'\n']),
-            len @ 10..100 => {
-                let (tens, ones) = (b'0' + len as u8 / 10, b'0' + len as u8 % 10);
-                self.out.extend_from_slice(&[b'$', tens, ones, b'\r', b'\n']);
-            }
-            len => self.write_long_bulk_header(len),
-        }
+        append_header(self.out, b'$', bytes.len() as i64);
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");
-    }
-
-    #[inline(never)]
-    fn write_long_bulk_header(&mut self, len: usize) {
-        self.write_line_unchecked(b'$', itoa::Buffer::new().format(len).as_bytes());
     }
 
     /// An integer printed into a bulk string.
@@ -324,23 +312,44 @@ impl<'a> Writer<'a> {
 
     #[inline]
     fn write_header(&mut self, kind: u8, value: i64) {
-        self.write_line(kind, itoa::Buffer::new().format(value).as_bytes());
+        if !(0..100).contains(&value) {
+            self.write_line(kind, itoa::Buffer::new().format(value).as_bytes());
+        } else if self.reserve(4 + usize::from(value > 9)) {
+            append_header(self.out, kind, value);
+        }
     }
 
     #[inline]
     fn write_line(&mut self, kind: u8, text: &[u8]) {
         if self.reserve(text.len() + 3) {
-            self.write_line_unchecked(kind, text);
+            append_line(self.out, kind, text);
         }
     }
+}
 
-    /// Appends a line without checking the limit.
-    #[inline]
-    fn write_line_unchecked(&mut self, kind: u8, text: &[u8]) {
-        self.out.push(kind);
-        self.out.extend_from_slice(text);
-        self.out.extend_from_slice(b"\r\n");
+/// Appends a line with a number, which is usually a short length.
+#[inline]
+pub(crate) fn append_header(out: &mut Vec<u8>, kind: u8, number: i64) {
+    let digit = |value: i64| b'0' + value as u8;
+    match number {
+        0..10 => out.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
+        10..100 => {
+            out.extend_from_slice(&[kind, digit(number / 10), digit(number % 10), b'\r', b'\n']);
+        }
+        _ => append_long_header(out, kind, number),
     }
+}
+
+#[inline(never)]
+fn append_long_header(out: &mut Vec<u8>, kind: u8, number: i64) {
+    append_line(out, kind, itoa::Buffer::new().format(number).as_bytes());
+}
+
+#[inline]
+fn append_line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
+    out.push(kind);
+    out.extend_from_slice(text);
+    out.extend_from_slice(b"\r\n");
 }
 
 #[cfg(test)]

@@ -133,12 +133,15 @@ pub struct Colocation {
 
 impl Colocation {
     /// Returns the slot of a key in database `db`.
+    #[inline]
     pub fn slot_of(&self, db: u16, key: &[u8]) -> Slot {
         self.colocated_slot(db, key).unwrap_or_else(|| Slot::of_key(key))
     }
 
     /// Returns the slot of a key if a rule applies to it.
+    #[inline]
     pub fn colocated_slot(&self, db: u16, key: &[u8]) -> Option<Slot> {
+        self.rules.first()?;
         self.database_slot(db).or_else(|| self.prefix_slot(key))
     }
 
