@@ -15,7 +15,8 @@ use quoris_gateway::process::{CpuUse, MemoryUse, Process};
 use quoris_gateway::trace::Trace;
 use quoris_shard::AttributedMemory;
 use rustix::process::{Resource, getrlimit};
-use tikv_jemalloc_ctl::{Access as _, AsName as _, arenas, epoch, stats, version};
+use tikv_jemalloc_ctl::{Access as _, AsName as _, arenas, epoch, stats, thread, version};
+use tokio::time::Instant;
 
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
@@ -32,6 +33,11 @@ pub(crate) static PAGE_BYTES: LazyLock<u64> = LazyLock::new(|| {
 const UNTOUCHED_PROCESS_BYTES: u64 = 22 << 20;
 const UNTOUCHED_NODE_BYTES: u64 = 8 << 20;
 
+/// A [`MemorySample`] is reported for this long, unless the node thread has allocated or freed this
+/// much since.
+const SAMPLE_LIFETIME: Duration = Duration::from_millis(100);
+const SAMPLE_DRIFT_BYTES: u64 = 128 << 10;
+
 /// A node's view of a Linux process that uses jemalloc.
 #[derive(Clone, Debug)]
 pub struct SystemProcess {
@@ -44,6 +50,7 @@ pub struct SystemProcess {
     usage: UsageTable,
     /// The node's row in `usage`.
     index: usize,
+    sample: Cell<Option<MemorySample>>,
     pub(crate) descriptors: Cell<DescriptorBudget>,
     pub(crate) siblings: Option<Siblings>,
 }
@@ -107,9 +114,17 @@ impl SystemProcess {
         descriptors: DescriptorBudget,
     ) -> Self {
         let descriptors = Cell::new(descriptors);
-        let nodes = usage.0.len();
-        let process =
-            SystemProcess { logging, arena, nodes, usage, index, descriptors, siblings: None };
+        let (nodes, sample) = (usage.0.len(), Cell::new(None));
+        let process = SystemProcess {
+            logging,
+            arena,
+            nodes,
+            usage,
+            index,
+            sample,
+            descriptors,
+            siblings: None,
+        };
         process.thread_start_hook()();
         process
     }
@@ -120,10 +135,8 @@ impl SystemProcess {
         let arena = self.arena;
         move || arena.into_iter().for_each(Arena::bind_thread)
     }
-}
 
-impl Process for SystemProcess {
-    fn memory(&self) -> MemoryUse {
+    fn measure_memory(&self) -> MemoryUse {
         let allocated = self.allocated_bytes();
         let total = total_bytes();
         if let Some(arena) = self.arena {
@@ -144,6 +157,40 @@ impl Process for SystemProcess {
             rss: rss_bytes(),
             total,
         }
+    }
+}
+
+/// A measurement, which takes far longer than the `INFO` that reports it.
+#[derive(Clone, Copy, Debug)]
+struct MemorySample {
+    memory: MemoryUse,
+    taken_at: Instant,
+    /// The [`thread_balance`] of the node thread.
+    balance: i64,
+}
+
+/// The bytes that this thread has allocated, less those that it has freed.
+fn thread_balance() -> i64 {
+    thread_local! {
+        static ALLOCATED_BYTES: Option<thread::ThreadLocal<u64>> = thread::allocatedp::read().ok();
+    }
+    let allocated = ALLOCATED_BYTES.with(|counter| counter.map_or(0, thread::ThreadLocal::get));
+    allocated.wrapping_sub(purge::freed_bytes()).cast_signed()
+}
+
+impl Process for SystemProcess {
+    fn memory(&self) -> MemoryUse {
+        let (now, balance) = (Instant::now(), thread_balance());
+        let is_current = |it: &MemorySample| {
+            now - it.taken_at < SAMPLE_LIFETIME && it.balance.abs_diff(balance) < SAMPLE_DRIFT_BYTES
+        };
+        let sample = self.sample.get().filter(is_current).unwrap_or_else(|| MemorySample {
+            memory: self.measure_memory(),
+            taken_at: now,
+            balance,
+        });
+        self.sample.set(Some(sample));
+        sample.memory
     }
 
     fn allocated_bytes(&self) -> u64 {
@@ -259,6 +306,7 @@ impl Process for SystemProcess {
 
     fn purge(&self) {
         purge::purge();
+        self.sample.take();
     }
 
     fn purge_if_needed(&self) {

@@ -28,7 +28,7 @@ thread_local! {
     static CHECK_AT: Cell<u64> = const { Cell::new(0) };
 }
 
-fn freed_bytes() -> u64 {
+pub fn freed_bytes() -> u64 {
     FREED_BYTES.with(|counter| counter.map_or(0, thread::ThreadLocal::get))
 }
 
