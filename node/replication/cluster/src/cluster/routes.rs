@@ -7,13 +7,16 @@ use crate::cluster::Cluster;
 impl Cluster {
     /// Whether this node's shard owns the slot.
     pub fn owns(&self, slot: Slot) -> bool {
+        self.owns_all([slot].into_iter())
+    }
+
+    /// Whether it [owns](Self::owns) each of `slots`.
+    pub fn owns_all(&self, slots: impl Iterator<Item = Slot>) -> bool {
         let topology = self.view.topology();
-        let own_shard = topology.node(self.view.local_id()).map(|node| node.shard);
-        let owner = topology.shard_of(slot).map(|shard| shard.id);
-        owner.is_some()
-            && owner == own_shard
-            && !self.view.is_down()
-            && self.membership.membership_error().is_none()
+        let is_member = !self.view.is_down() && self.membership.membership_error().is_none();
+        let own_shard = topology.node(self.view.local_id()).filter(|_| is_member);
+        let mut owners = slots.map(|slot| topology.shard_of(slot).zip(own_shard));
+        owners.all(|it| it.is_some_and(|(owner, node)| owner.id == node.shard))
     }
 
     /// Routes a command for `slot`. `is_leader` is true if this node leads its own shard.

@@ -56,7 +56,7 @@ impl<'e> Metadata<'e> {
         fn charged_bytes() -> u64;
         fn key_sizes(db: u16, key: &[u8]) -> Sizes;
         fn restored_bytes(payload: &[u8], bytes_max: usize) -> Option<usize>;
-        fn conversion_bytes(db: u16, key: &[u8]) -> u64;
+        fn conversion_bytes(db: u16, command: &Command, key: &[u8]) -> u64;
         fn estimate_growth(db: u16, command: &Command, args: &Args<'_>) -> Estimate;
         fn estimate_reply_bytes(db: u16, command: &Command, args: &Args<'_>) -> usize;
         fn prefetch(upcoming: &[Option<PrefetchTarget<'_>>]);

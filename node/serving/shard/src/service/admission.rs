@@ -186,7 +186,7 @@ impl<F: Frontend> Service<F> {
                 && let Some(index) = command.find_key(args, |_, access| access.may_add())
             {
                 adding_count += 1;
-                if let bytes @ 1.. = engine.conversion_bytes(db, args.get(index)) {
+                if let bytes @ 1.. = engine.conversion_bytes(db, command, args.get(index)) {
                     conversions.insert((db, args.get(index).to_vec()), bytes);
                 }
             }

@@ -85,9 +85,13 @@ impl Engine {
         entry.memory_bytes() / len().max(1) * count
     }
 
-    /// Approximate bytes that the value of `key` gains if a write converts it from a compact
+    /// Approximate bytes that the value of `key` gains if `command` converts it from a compact
     /// encoding, or gives it an index.
-    pub fn conversion_bytes(&self, db: u16, key: &[u8]) -> u64 {
+    pub fn conversion_bytes(&self, db: u16, command: &Command, key: &[u8]) -> u64 {
+        if matches!(command.spec.group, Group::String | Group::Bitmap | Group::List | Group::Stream)
+        {
+            return 0;
+        }
         let convertible =
             |is_compact, len| if is_compact || len <= unindexed::LEN_MAX { len } else { 0 };
         let count = match self.keyspace.find(db, key).map(Entry::value) {

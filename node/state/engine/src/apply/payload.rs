@@ -14,7 +14,6 @@ use crate::apply::prefetch::PrefetchTarget;
 use crate::apply::sessions::{self, REPLY_BYTES_MAX, RequestMarker, SessionChange};
 use crate::apply::steps::{EntrySource, Step};
 use crate::apply::transactions::{RECORD, Record};
-use crate::command::spec::{BeginSearch, Spec};
 use crate::command::{Args, Command, PreparedKey, Run};
 use crate::types::PREFETCH_BATCH;
 
@@ -306,8 +305,6 @@ impl<'p> PayloadReader<'p> {
                         break;
                     }
                 };
-                let key =
-                    first_key_index(&command.spec).and_then(|at| Some((at, args.try_get(at)?)));
                 let first_span = self.spans.len();
                 self.spans.extend_from_slice(&spans);
                 self.batch.push(ParsedCommand {
@@ -316,7 +313,7 @@ impl<'p> PayloadReader<'p> {
                     request: self.request,
                     start,
                     spans: first_span..self.spans.len(),
-                    prepared: key.map(|(index, key)| engine.prepare_key(index, key)),
+                    prepared: engine.prepare_first_key(command, &args),
                 });
             }
         }
@@ -338,14 +335,6 @@ impl<'p> PayloadReader<'p> {
             );
         }
         engine.prefetch(&targets);
-    }
-}
-
-/// Returns the argument index of a command's first key, if it is at a fixed position.
-fn first_key_index(spec: &Spec) -> Option<usize> {
-    match spec.key_specs.first()?.as_ref()?.begin {
-        BeginSearch::Index(index) => Some(index),
-        _ => None,
     }
 }
 

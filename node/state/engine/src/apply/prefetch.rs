@@ -1,10 +1,10 @@
 //! Prefetches the memory that a batch of commands will access, before the first of them runs.
 //!
-//! A command on a member of a large collection can take up to eight dependent cache misses, each as
+//! A command on a member of a large collection can take up to seven dependent cache misses, each as
 //! expensive as about a hundred instructions:
 //!
 //! ```text
-//! slot table → bucket → entry → collection → its table → index segment → bucket → record
+//! slot table → bucket → entry → collection → index segment → bucket → record
 //! ```
 //!
 //! Commands are therefore prefetched together, in rounds. Each round requests only the memory that
@@ -12,8 +12,8 @@
 //! what is found, so keys are not compared: any entry that matches seven bits of the hash is used.
 
 use crate::apply::engine::Engine;
-use crate::command::spec::Group;
-use crate::command::{Args, PreparedKey};
+use crate::command::spec::{BeginSearch, Group};
+use crate::command::{Args, Command, PreparedKey};
 use crate::keyspace::{Entry, ValueRef};
 use crate::types::LookupPrefetch;
 use crate::types::PREFETCH_BATCH;
@@ -23,8 +23,17 @@ use crate::types::PREFETCH_BATCH;
 pub struct PrefetchTarget<'a> {
     db: u16,
     key: PreparedKey,
-    /// The first set member or hash field in the arguments.
-    member: Option<&'a [u8]>,
+    depth: Depth<'a>,
+}
+
+/// How much of a value a command is expected to access.
+#[derive(Clone, Copy)]
+enum Depth<'a> {
+    Entry,
+    /// The buffer of a small collection, or the header of a large one.
+    Collection,
+    /// Also this set member or hash field.
+    Member(&'a [u8]),
 }
 
 impl<'a> PrefetchTarget<'a> {
@@ -37,11 +46,14 @@ impl<'a> PrefetchTarget<'a> {
         args: impl FnOnce() -> Args<'a>,
     ) -> Option<Self> {
         let key = key?;
-        let member = match group {
-            Group::Hash | Group::Set => args().try_get(key.arg_index() + 1),
-            _ => None,
+        let depth = match group {
+            Group::Hash | Group::Set => {
+                args().try_get(key.arg_index() + 1).map_or(Depth::Collection, Depth::Member)
+            }
+            Group::List | Group::SortedSet | Group::Geo | Group::Stream => Depth::Collection,
+            _ => Depth::Entry,
         };
-        Some(PrefetchTarget { db, key, member })
+        Some(PrefetchTarget { db, key, depth })
     }
 }
 
@@ -53,37 +65,43 @@ impl Engine {
         for target in targets() {
             self.keyspace.database(target.db).prefetch_table(target.key.slot);
         }
-        let (mut member_lookups, mut len) = ([None; PREFETCH_BATCH], 0);
-        for target in targets() {
-            let entry =
-                self.keyspace.database(target.db).prefetch_entry(target.key.slot, target.key.hash);
-            if let (Some(entry), Some(member), true) = (entry, target.member, len < PREFETCH_BATCH)
-            {
-                member_lookups[len] = Some((entry, member));
+        let (mut collections, mut len) = ([None; PREFETCH_BATCH], 0);
+        for PrefetchTarget { db, key, depth } in targets() {
+            let entry = self.keyspace.database(*db).prefetch_entry(key.slot, key.hash);
+            if !matches!(depth, Depth::Entry) && len < PREFETCH_BATCH {
+                collections[len] = entry.zip(Some(depth));
                 len += 1;
             }
         }
         if len > 0 {
-            prefetch_members(&member_lookups[..len]);
+            prefetch_collections(&collections[..len]);
         }
+    }
+
+    /// Computes the slot and hash of a command's first key, if that is at a fixed position.
+    #[inline]
+    pub(super) fn prepare_first_key(
+        &self,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> Option<PreparedKey> {
+        let BeginSearch::Index(index) = command.spec.key_specs[0].as_ref()?.begin else {
+            return None;
+        };
+        Some(self.prepare_key(index, args.try_get(index)?))
     }
 }
 
-/// Runs the prefetch rounds inside hashes and sets whose entries were already prefetched.
-fn prefetch_members(member_lookups: &[Option<(&Entry, &[u8])>]) {
-    let member_lookups = || member_lookups.iter().flatten();
-    member_lookups().for_each(|(entry, _)| entry.value().prefetch());
-    member_lookups().for_each(|(entry, _)| match entry.value() {
-        ValueRef::Set(set) => set.prefetch(),
-        ValueRef::Hash(hash) => hash.prefetch(),
-        _ => {}
-    });
+/// Runs the prefetch rounds inside collections whose entries were already prefetched.
+fn prefetch_collections(collections: &[Option<(&Entry, &Depth<'_>)>]) {
+    let collections = || collections.iter().flatten();
+    collections().for_each(|(entry, _)| entry.value().prefetch());
     let mut lookups: [Option<LookupPrefetch<'_>>; PREFETCH_BATCH] =
         [const { None }; PREFETCH_BATCH];
-    for ((entry, member), lookup) in member_lookups().zip(&mut lookups) {
-        *lookup = match entry.value() {
-            ValueRef::Set(set) => set.begin_lookup(member),
-            ValueRef::Hash(hash) => hash.begin_lookup(member),
+    for ((entry, depth), lookup) in collections().zip(&mut lookups) {
+        *lookup = match (entry.value(), depth) {
+            (ValueRef::Set(set), Depth::Member(member)) => set.begin_lookup(member),
+            (ValueRef::Hash(hash), Depth::Member(field)) => hash.begin_lookup(field),
             _ => None,
         };
     }

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use quoris_resp::{Limits, Parsed, Protocol, RequestParser, encode_command, parse_i64};
+use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, encode_command, parse_i64};
 
 use crate::command::Args;
 
@@ -38,27 +38,55 @@ impl CommandList {
         &mut self.bytes
     }
 
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
+    }
+
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
 
     /// Decodes a list, up to its first malformed command.
     #[inline]
-    pub fn for_each(mut bytes: &[u8], mut visit: impl FnMut(PartCommand<'_>)) {
-        let (mut db, mut protocol, mut parser) = (0, Protocol::Resp2, RequestParser::default());
-        let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
-        let (mut spans, mut unquoted) = (Vec::new(), Vec::new());
-        while let Ok(Parsed::Command { consumed }) =
-            parser.next(bytes, &limits, &mut spans, &mut unquoted)
-        {
-            let args = Args::new(bytes, &spans);
-            match (args.get(0), args.try_get(1)) {
-                (b"SELECT", Some(number)) => db = parse_i64(number).unwrap_or(0) as u16,
-                (b"HELLO", Some(b"3")) => protocol = Protocol::Resp3,
-                (b"HELLO", _) => protocol = Protocol::Resp2,
-                _ => visit(PartCommand { db, protocol, args }),
-            }
-            bytes = &bytes[consumed..];
+    pub fn for_each(bytes: &[u8], mut visit: impl FnMut(PartCommand<'_>)) {
+        let mut decoder = Decoder::new(bytes);
+        while let Some(command) = decoder.next() {
+            visit(command);
         }
+    }
+}
+
+/// A position in an encoded [`CommandList`].
+pub(crate) struct Decoder<'a> {
+    rest: &'a [u8],
+    db: u16,
+    protocol: Protocol,
+    /// The bytes from the start of the last command on, and its arguments.
+    pub(crate) last: (&'a [u8], Vec<Span>),
+}
+
+impl<'a> Decoder<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
+        Decoder { rest: bytes, db: 0, protocol: Protocol::Resp2, last: (bytes, Vec::new()) }
+    }
+
+    /// Returns `None` at the end of the list, and at a malformed command.
+    #[inline]
+    pub(crate) fn next(&mut self) -> Option<PartCommand<'_>> {
+        let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
+        let (bytes, spans) = &mut self.last;
+        loop {
+            let parsed = RequestParser::default().next(self.rest, &limits, spans, &mut Vec::new());
+            let Ok(Parsed::Command { consumed }) = parsed else { return None };
+            (*bytes, self.rest) = (self.rest, &self.rest[consumed..]);
+            let args = Args::new(bytes, spans);
+            match (args.get(0), args.try_get(1)) {
+                (b"SELECT", Some(number)) => self.db = parse_i64(number).unwrap_or(0) as u16,
+                (b"HELLO", Some(b"3")) => self.protocol = Protocol::Resp3,
+                (b"HELLO", _) => self.protocol = Protocol::Resp2,
+                _ => break,
+            }
+        }
+        Some(PartCommand { db: self.db, protocol: self.protocol, args: Args::new(bytes, spans) })
     }
 }

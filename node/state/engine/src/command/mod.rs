@@ -114,10 +114,9 @@ impl Command {
                 }
                 continue;
             }
-            let mut key_indexes = Vec::new();
             // Malformed arguments are left for the handler to reject with its own error.
-            let _ = spec.find_in(args.len(), |position| args.get(position), &mut key_indexes);
-            let found = key_indexes.into_iter().find(|index| predicate(*index, access));
+            let indexes = spec.locate(args.len(), |position| args.get(position)).ok();
+            let found = indexes.and_then(|mut it| it.find(|index| predicate(*index, access)));
             if found.is_some() {
                 return found;
             }
@@ -431,13 +430,24 @@ fn unknown_command(args: &Args<'_>) -> CommandError {
 /// Packs the first 16 bytes of a name, in lowercase, into an integer.
 #[inline]
 fn pack_name(name: &[u8]) -> u128 {
-    const ONES: u128 = u128::from_le_bytes([1; 16]);
-    let mut bytes = [0u8; 16];
-    let len = name.len().min(16);
-    bytes[..len].copy_from_slice(&name[..len]);
-    let packed = u128::from_le_bytes(bytes);
+    let (low, high) = name.split_at(name.len().min(8));
+    u128::from(pack_word(low)) | u128::from(pack_word(high)) << 64
+}
+
+/// Packs the first eight bytes of `text`, in lowercase, into a little-endian integer.
+#[inline]
+fn pack_word(text: &[u8]) -> u64 {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let half = |bytes: &[u8; 4]| u64::from(u32::from_le_bytes(*bytes));
+    let packed = match (text.first_chunk(), text.first_chunk().zip(text.last_chunk())) {
+        (Some(word), _) => u64::from_le_bytes(*word),
+        // The halves overlap in equal bytes.
+        (_, Some((first, last))) => half(first) | half(last) << (8 * (text.len() - 4)),
+        _ if text.is_empty() => return 0,
+        _ => text.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)),
+    };
     // Sets the top bit of each byte whose other seven bits are at least `bound`.
-    let at_least = |bound: u8| (packed & (ONES * 0x7f)) + ONES * u128::from(0x80 - bound);
+    let at_least = |bound: u8| (packed & (ONES * 0x7f)) + ONES * u64::from(0x80 - bound);
     let is_uppercase = at_least(b'A') & !at_least(b'Z' + 1) & !packed & (ONES * 0x80);
     packed | is_uppercase >> 2
 }

@@ -203,8 +203,15 @@ impl Database {
     #[inline]
     pub fn prefetch_entry(&self, slot: Slot, hash: u64) -> Option<&Entry> {
         let entry = self.slots.get(slot.index())?.part_for_hash(hash).find(hash, |_| true)?;
-        prefetch(entry.byte_ptr(0));
+        entry.prefetch_for_lookup();
         Some(entry)
+    }
+
+    /// Prefetches the entries of keys that are about to be looked up.
+    #[inline]
+    pub(crate) fn prefetch_keys(&self, keys: &[Key<'_>]) {
+        keys.iter().for_each(|key| self.prefetch_table(key.slot));
+        keys.iter().for_each(|key| _ = self.prefetch_entry(key.slot, key.hash));
     }
 
     #[inline]

@@ -59,6 +59,9 @@ use crate::types::{Hash, List, Set, SortedSet};
 /// Value of the expiry word for a key without a TTL.
 const NO_EXPIRY: u64 = u64::MAX;
 
+/// How much of an entry a lookup is expected to read.
+const LOOKUP_BYTES: usize = 56;
+
 /// Up to this length, a growing string stays inline with doubled capacity.
 const GROW_INLINE_MAX: usize = INLINE_MAX / 2;
 
@@ -210,6 +213,24 @@ impl Entry {
         unsafe { slice::from_raw_parts(self.byte_ptr(self.header().key_offset()), self.key_len()) }
     }
 
+    /// Compares a short key in words. `memcmp` loads a whole vector, and would wait for the next cache
+    /// line even if the entry ends before it.
+    #[inline]
+    pub(super) fn has_key(&self, key: &[u8]) -> bool {
+        fn has_same_ends<const N: usize>(first: &[u8], second: &[u8]) -> bool {
+            first.first_chunk::<N>() == second.first_chunk()
+                && first.last_chunk::<N>() == second.last_chunk()
+        }
+        let own = self.key();
+        match key.len() {
+            len if len != own.len() => false,
+            4..8 => has_same_ends::<4>(own, key),
+            8..16 => has_same_ends::<8>(own, key),
+            16..=32 => has_same_ends::<16>(own, key),
+            _ => own == key,
+        }
+    }
+
     /// Returns the expiration time in milliseconds since the Unix epoch.
     #[inline]
     pub fn expire_at_ms(&self) -> Option<u64> {
@@ -266,6 +287,13 @@ impl Entry {
     #[inline]
     pub(crate) fn prefetch(&self) {
         super::prefetch(self.ptr.get());
+    }
+
+    /// Prefetches the header, a key of typical length and the start of the value.
+    #[inline]
+    pub(super) fn prefetch_for_lookup(&self) {
+        self.prefetch();
+        super::prefetch(self.byte_ptr(LOOKUP_BYTES - 1));
     }
 
     #[inline]

@@ -168,3 +168,17 @@ fn appends_rarely_reallocate() {
     }
     assert!(moves < 40, "a hundred thousand appends moved the string {moves} times");
 }
+
+#[test]
+fn keys_are_compared_in_every_byte() {
+    for len in 0..40 {
+        let key = alloc::vec![b'k'; len];
+        let entry = Entry::new(&key, Content::String(StringRef::Bytes(b"k")), None);
+        assert!(entry.has_key(&key) && !entry.has_key(&[&key[..], b"k"].concat()), "{len}");
+        for position in 0..len {
+            let mut other = key.clone();
+            other[position] = b'x';
+            assert!(!entry.has_key(&other), "byte {position} of {len}");
+        }
+    }
+}

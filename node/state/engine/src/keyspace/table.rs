@@ -100,7 +100,7 @@ impl SlotTable {
 
     #[inline]
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<&Entry> {
-        self.part_for_hash(hash).find(hash, |entry| entry.key() == key)
+        self.part_for_hash(hash).find(hash, |entry| entry.has_key(key))
     }
 
     /// Finds the location of a key, valid until the table changes.
@@ -113,7 +113,7 @@ impl SlotTable {
                 (part, &parts.list[part].table)
             }
         };
-        let bucket = table.find_bucket_index(hash, |entry| entry.key() == key)?;
+        let bucket = table.find_bucket_index(hash, |entry| entry.has_key(key))?;
         Some(EntryLocation { part, bucket })
     }
 
@@ -149,7 +149,7 @@ impl SlotTable {
                 &mut parts.list[part].table
             }
         };
-        table.find_mut(hash, |entry| entry.key() == key)
+        table.find_mut(hash, |entry| entry.has_key(key))
     }
 
     /// Inserts an entry. The key must not exist.
@@ -179,7 +179,7 @@ impl SlotTable {
                 &mut parts.list[part].table
             }
         };
-        let found = table.find_entry(hash, |entry| entry.key() == key).ok()?;
+        let found = table.find_entry(hash, |entry| entry.has_key(key)).ok()?;
         let (entry, _) = found.remove();
         shrink(table, hasher);
         if let SlotTable::Many(parts) = self {

@@ -91,15 +91,15 @@ impl ValueRef<'_> {
         }
     }
 
-    /// Prefetches the collection's header.
+    /// Prefetches the buffer of a small collection, or the header of a large one.
     #[inline]
     pub(crate) fn prefetch(&self) {
         match self {
             Self::String(_) => {}
-            Self::List(list) => prefetch_whole(*list),
-            Self::Set(set) => prefetch_whole(*set),
-            Self::SortedSet(set) => prefetch_whole(*set),
-            Self::Hash(hash) => prefetch_whole(*hash),
+            Self::List(list) => list.prefetch(),
+            Self::Set(set) => set.prefetch(),
+            Self::SortedSet(set) => set.prefetch(),
+            Self::Hash(hash) => hash.prefetch(),
             Self::Boxed(boxed) => prefetch_whole(*boxed),
         }
     }

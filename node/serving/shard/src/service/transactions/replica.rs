@@ -1,5 +1,6 @@
 //! Answers the participant's questions about the shard.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use quoris_engine::growth::{BUDGET_MIN, Estimate, MemoryGrowth};
 use quoris_engine::sessions::RequestId;
 use quoris_engine::spec::{Flags, Group, KeyAccess, Traits};
 use quoris_engine::transactions::{
-    CallLimits, Clones, CommandList, PartCommand, RemoteCall, request_id,
+    CallLimits, Clones, CommandList, ListReader, PartCommand, RemoteCall, request_id,
 };
 use quoris_engine::{Args, Command, Engine, ReadParams, Run, Slot};
 use quoris_resp::Writer;
@@ -223,22 +224,23 @@ impl<F: Frontend> Service<F> {
 
     fn estimate_part(&self, commands: &[u8]) -> PartEstimate {
         let engine = self.engine.metadata();
-        let mut part = PartEstimate::default();
-        CommandList::for_each(commands, |PartCommand { db, args, .. }| {
-            let Some(command) = engine.resolve(&args) else { return };
-            part.reply_bytes += engine.estimate_reply_bytes(db, command, &args);
-            part.is_denyoom |= command.spec.flags.has(Flags::DENYOOM);
-            part.derives_values |= derives_value(command);
-            part.may_retain_memory |= matches!(command.spec.growth, MemoryGrowth::Unknown)
-                && !matches!(command.spec.group, Group::List | Group::SortedSet);
-        });
+        let collected = Cell::new(PartEstimate::default());
         let WritesEstimate { total, conversion_bytes } = self.estimate_writes(&|visit| {
+            let mut part = PartEstimate::default();
             CommandList::for_each(commands, |PartCommand { db, args, .. }| {
-                if let Some(command) = engine.resolve(&args).filter(|it| it.is_write()) {
+                let Some(command) = engine.resolve(&args) else { return };
+                part.reply_bytes += engine.estimate_reply_bytes(db, command, &args);
+                part.is_denyoom |= command.spec.flags.has(Flags::DENYOOM);
+                part.derives_values |= derives_value(command);
+                part.may_retain_memory |= matches!(command.spec.growth, MemoryGrowth::Unknown)
+                    && !matches!(command.spec.group, Group::List | Group::SortedSet);
+                if command.is_write() {
                     visit(db, command, &args);
                 }
             });
+            collected.set(part);
         });
+        let mut part = collected.into_inner();
         part.total = total;
         if part.derives_values {
             let derived_bytes = self.derived_bytes_max(commands);
@@ -319,7 +321,8 @@ impl<F: Frontend> Service<F> {
                 && self.sync_pacing.holds_writes(Instant::now()))
             && !(lock.writes && self.accountant.must_wait_for_disk(0))
             && placement.colocation().version == lock.colocation_version
-            && locks.slots().all(|slot| cluster.owns(slot) && self.serves(slot))
+            && cluster.owns_all(locks.slots())
+            && locks.slots().all(|slot| self.serves(slot))
             && (lock.slot_ranges.is_empty() || has_slot_ranges())
             && (placement.is_plain() || keys().all(|key| !placement.is_blocked(key.db, key.name)));
         if !is_available {
@@ -355,11 +358,14 @@ impl<F: Frontend> Service<F> {
     fn run_reads(&self, engine: &Engine, lock: &Lock, now_ms: u64) -> Option<Vec<u8>> {
         let node_limit = self.accountant.output_bytes_max();
         let limit = node_limit.min(lock.reply_bytes_max as usize);
-        let (mut replies, mut seed) = (Some(Vec::new()), self.shard.cluster().peers.next_seed());
-        CommandList::for_each(&lock.reads, |PartCommand { db, protocol, args }| {
-            let Some(output) = &mut replies else { return };
-            let mut reply = Writer::new(output, protocol).with_limit(limit);
-            let Some(command) = engine.resolve(&args) else { return reply.error(SYNTAX.as_str()) };
+        let (mut replies, mut seed) = (Vec::new(), self.shard.cluster().peers.next_seed());
+        let mut reader = ListReader::new(&lock.reads);
+        while let Some((PartCommand { db, protocol, args }, command)) = reader.next(engine) {
+            let mut reply = Writer::new(&mut replies, protocol).with_limit(limit);
+            let Some(command) = command else {
+                reply.error(SYNTAX.as_str());
+                continue;
+            };
             seed = seed.wrapping_add(1);
             let updates_access = !lock.no_touch || command.spec.traits.has(Traits::ALWAYS_TOUCHES);
             let params = ReadParams { db, now_ms, expiry_cutoff_ms: 0, seed, updates_access };
@@ -368,9 +374,9 @@ impl<F: Frontend> Service<F> {
                     reply.error(SYNTAX.as_str());
                 }
                 if reply.is_truncated() {
-                    replies = None;
+                    return None;
                 }
-                return;
+                continue;
             }
             let start = reply.mark();
             let mut result = engine.read(params, command, args, &mut reply);
@@ -381,9 +387,9 @@ impl<F: Frontend> Service<F> {
                 result = engine.read(params, command, args, &mut reply);
             }
             if result == Err(REPLY_TOO_LARGE) || reply.is_truncated() || reply.mark() > limit {
-                replies = None;
+                return None;
             }
-        });
-        replies
+        }
+        Some(replies)
     }
 }

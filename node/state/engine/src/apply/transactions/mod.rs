@@ -6,6 +6,7 @@
 //! [session table](crate::sessions), with the transaction's ID as the client.
 
 mod calls;
+mod reader;
 mod record;
 mod scratch;
 
@@ -16,6 +17,7 @@ use core::cell::Cell;
 use quoris_resp::Writer;
 
 pub use self::calls::{CallLimits, Clones};
+pub use self::reader::ListReader;
 pub use self::record::{Part, Record};
 pub(crate) use self::record::{RECORD, SNAPSHOT_FIELD};
 pub use self::scratch::Scratch;
@@ -143,13 +145,13 @@ impl EntryApplier<'_> {
         let (is_minimal_limit, mut is_complete) = (limit == REPLY_BYTES_MAX, true);
         let mut replies = Vec::new();
         self.begin_atomic();
-        CommandList::for_each(part.commands, |PartCommand { db, protocol, args }| {
+        let mut reader = ListReader::new(part.commands);
+        while let Some((PartCommand { db, protocol, args }, command)) = reader.next(self.engine) {
             let mut reply = Writer::new(&mut replies, protocol).with_limit(limit);
             let start = reply.mark();
             seed = seed.wrapping_add(1);
             let params =
                 ReadParams { db, now_ms: 0, expiry_cutoff_ms: 0, seed, updates_access: false };
-            let command = self.engine.resolve(&args);
             let result = match command.map(|it| (it, it.run)) {
                 Some((command, Run::Write(..))) => self.run(db, command, args, &mut reply),
                 Some((command, Run::Read(_))) => match self.read(params, command, args, &mut reply)
@@ -160,10 +162,13 @@ impl EntryApplier<'_> {
                     }
                     result => result,
                 },
-                _ => return reply.error(SYNTAX.as_str()),
+                _ => {
+                    reply.error(SYNTAX.as_str());
+                    continue;
+                }
             };
             if !reply.is_truncated() && result != Err(REPLY_TOO_LARGE) {
-                return;
+                continue;
             }
             is_complete = false;
             if limit == 0 || command.is_some_and(Command::is_write) {
@@ -175,7 +180,7 @@ impl EntryApplier<'_> {
                 reply.error(REPLY_TOO_LARGE.as_str());
                 limit = limit.min(start + SPARE_REPLY_BYTES.max(limit.saturating_sub(start) / 2));
             }
-        });
+        }
         self.end_atomic();
         (self.now_ms, self.engine.last_stamp.now_ms) = (entry_time_ms, entry_time_ms);
         let replies = (limit > 0).then_some(replies);

@@ -180,6 +180,11 @@ impl Scratch {
         self.copies().abandonment.borrow().clone()
     }
 
+    /// Lets further commands run after an abandonment, for a caller that discards all results.
+    pub fn take_abandonment(&self) -> Option<Abandonment> {
+        self.copies().abandonment.take()
+    }
+
     /// Whether a full shard may store the changes of the commands that have run.
     pub fn allows_oom(&self) -> bool {
         self.entry.as_ref().is_some_and(|entry| !entry.is_denyoom)

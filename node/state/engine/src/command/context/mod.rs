@@ -19,11 +19,13 @@
 #![allow(clippy::missing_errors_doc, reason = "documented on the types")]
 
 mod fields;
+mod keys;
 mod read;
 mod script;
 mod write;
 
 pub use fields::{ChangedElements, HasElementTtls};
+pub(crate) use keys::Keys;
 pub use read::{LookupStats, ReadCx};
 pub use write::WriteCx;
 

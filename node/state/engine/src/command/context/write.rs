@@ -407,15 +407,6 @@ impl WriteCx<'_> {
         self.keyspace.discard_elements(elements);
     }
 
-    /// Prefetches keys that are about to be deleted.
-    pub(crate) fn prefetch(&self, keys: &[Key<'_>]) {
-        let database = self.keyspace.database(self.db);
-        keys.iter().for_each(|key| database.prefetch_table(key.slot));
-        for key in keys {
-            database.prefetch_entry(key.slot, key.hash);
-        }
-    }
-
     /// Moves a key, which must exist, to `to` in database `db`. It keeps its TTL, its string encoding
     /// and its protection from eviction. Returns the same as [`WriteCx::put_as_new`].
     pub fn rename(&mut self, from: &Key<'_>, db: u16, to: &Key<'_>) -> Option<&'static str> {

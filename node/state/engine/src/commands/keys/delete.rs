@@ -1,15 +1,12 @@
 //! `DEL`, `UNLINK`, and the internal commands for expiration and eviction.
 
-use alloc::vec::Vec;
-
 use quoris_resp::Writer;
 
-use crate::command::context::WriteCx;
+use crate::command::context::{Keys, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::spec::{AcrossShards, Flags, Group, KeyAccess, KeyMerge, Spec, key};
 use crate::command::{Args, Command, Propagation, Run};
 use crate::error::Result;
-use crate::types::PREFETCH_BATCH;
 use crate::types::{Hash, Set};
 
 pub(super) const COMMANDS: &[Command] = &[DEL, UNLINK, DELETE_EXPIRED, EVICT, EVICT_VOLATILE];
@@ -72,9 +69,8 @@ const EVICT_VOLATILE: Command = Command {
 };
 
 fn del(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let mut removed = 0;
-    for index in 1..args.len() {
-        let key = cx.key(&args, index);
+    let (mut removed, mut keys) = (0, Keys::all(args));
+    while let Some((_, key)) = keys.next(cx) {
         if cx.remove(&key) {
             cx.record_change(&key, EventClass::Generic, "del");
             removed += 1;
@@ -85,9 +81,8 @@ fn del(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 }
 
 fn delete_expired(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    let mut removed = 0;
-    for index in 1..args.len() {
-        let key = cx.key(&args, index);
+    let (mut removed, mut keys) = (0, Keys::all(args));
+    while let Some((_, key)) = keys.next(cx) {
         if !cx.serves(&key) {
             continue;
         }
@@ -107,20 +102,14 @@ fn evict_keys(
     reply: &mut Writer<'_>,
     volatile_only: bool,
 ) -> Result {
-    let (mut removed, mut keys) = (0, Vec::new());
-    for first in (1..args.len()).step_by(PREFETCH_BATCH) {
-        let indexes = first..args.len().min(first + PREFETCH_BATCH);
-        keys.clear();
-        keys.extend(indexes.map(|index| cx.key(&args, index)));
-        cx.prefetch(&keys);
-        for key in &keys {
-            if volatile_only && cx.entry(key).is_some_and(|entry| entry.expire_at_ms().is_none()) {
-                continue;
-            }
-            if cx.serves(key) && !cx.is_blessed(key) && cx.remove(key) {
-                cx.record_change(key, EventClass::Evicted, "evicted");
-                removed += 1;
-            }
+    let (mut removed, mut keys) = (0, Keys::all(args));
+    while let Some((_, key)) = keys.next(cx) {
+        if volatile_only && cx.entry(&key).is_some_and(|entry| entry.expire_at_ms().is_none()) {
+            continue;
+        }
+        if cx.serves(&key) && !cx.is_blessed(&key) && cx.remove(&key) {
+            cx.record_change(&key, EventClass::Evicted, "evicted");
+            removed += 1;
         }
     }
     cx.count_evicted(removed as u64);

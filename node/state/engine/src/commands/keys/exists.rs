@@ -2,10 +2,11 @@
 
 use quoris_resp::Writer;
 
-use crate::command::context::ReadCx;
+use crate::command::context::{Keys, ReadCx};
 use crate::command::spec::{AcrossShards, Flags, Group, KeyAccess, KeyMerge, Spec, Traits, key};
 use crate::command::{Args, Command, Run};
 use crate::error::Result;
+use crate::keyspace::Key;
 
 pub(super) const COMMANDS: &[Command] = &[EXISTS, TOUCH, TYPE];
 
@@ -47,13 +48,18 @@ const TYPE: Command = Command {
 
 /// A key that is listed twice is counted twice.
 fn exists(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply.count((1..args.len()).filter(|&index| cx.peek(&cx.key(&args, index)).is_some()).count());
+    reply.count(count_keys(cx, args, |key| cx.peek(key).is_some()));
     Ok(())
 }
 
 fn touch(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    reply.count((1..args.len()).filter(|&index| cx.entry(&cx.key(&args, index)).is_some()).count());
+    reply.count(count_keys(cx, args, |key| cx.entry(key).is_some()));
     Ok(())
+}
+
+fn count_keys(cx: &ReadCx<'_>, args: Args<'_>, is_counted: impl Fn(&Key<'_>) -> bool) -> usize {
+    let mut keys = Keys::all(args);
+    core::iter::from_fn(|| keys.next(cx)).filter(|(_, key)| is_counted(key)).count()
 }
 
 fn key_type(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

@@ -2,7 +2,7 @@
 
 use quoris_resp::Writer;
 
-use crate::command::context::ReadCx;
+use crate::command::context::{Keys, ReadCx};
 use crate::command::spec::{AcrossShards, Flags, Group, KeyAccess, KeyMerge, ReplySize, Spec, key};
 use crate::command::{Args, Command, Run};
 use crate::commands::elements::{REPEAT_NOTE, RepeatGuard};
@@ -58,8 +58,9 @@ fn strlen(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 fn mget(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut repeat_guard = RepeatGuard::new(reply, cx.settings());
     reply.array(args.len() - 1);
-    for index in 1..args.len() {
-        match cx.value(&cx.key(&args, index)) {
+    let mut keys = Keys::all(args);
+    while let Some((_, key)) = keys.next(cx) {
+        match cx.value(&key) {
             Some(ValueRef::String(string)) => write_string(string, reply),
             _ => reply.null(),
         }

@@ -5,7 +5,7 @@ use core::ops::Range;
 use quoris_resp::Writer;
 
 use super::set::Options;
-use crate::command::context::{Expiry, WriteCx};
+use crate::command::context::{Expiry, Keys, WriteCx};
 use crate::command::effects::EventClass;
 use crate::command::spec::{
     AcrossShards, FindKeys, Flags, Group, Inspection, KeyAccess, KeyMerge, KeySpec, Spec, block,
@@ -141,8 +141,8 @@ fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 fn store_all(cx: &mut WriteCx<'_>, args: &Args<'_>, pair_args: Range<usize>, expiry: Expiry) {
-    for index in pair_args.step_by(2) {
-        let key = cx.key(args, index);
+    let mut keys = Keys::at(*args, pair_args.step_by(2));
+    while let Some((index, key)) = keys.next(cx) {
         cx.replace_string(&key, args.get(index + 1), expiry);
         // Redis publishes these events in the opposite order to those of `SET`.
         if matches!(expiry, Expiry::At(_)) {

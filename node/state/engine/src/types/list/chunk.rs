@@ -16,6 +16,7 @@ use core::ops::Range;
 use quoris_types::size_class;
 
 use crate::types::packed::{Buffer, Element, Encoded, element, trailer_len};
+use crate::types::prefetch;
 
 /// The size of a gap of at least this many bytes is stored in its first four.
 const LONG_GAP: u8 = u8::MAX;
@@ -30,6 +31,11 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
+    #[inline]
+    pub fn prefetch(&self) {
+        prefetch(self.bytes.as_ptr());
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         self.count as usize

@@ -23,6 +23,7 @@ use self::chunk::Chunk;
 use super::encoding::Encoding;
 use super::packed::{Element, Encoded, LOADED_BYTES_MAX};
 use crate::settings::Settings;
+use crate::types::prefetch::prefetch_whole;
 
 pub use self::chain::RemovedChunks;
 
@@ -88,6 +89,15 @@ impl Default for List {
 }
 
 impl List {
+    /// Prefetches the data that `self` points to. `self` should already be cached.
+    #[inline]
+    pub fn prefetch(&self) {
+        match &self.repr {
+            Repr::Listpack(chunk) => chunk.prefetch(),
+            Repr::Quicklist(chain) => prefetch_whole::<Chain>(chain),
+        }
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         match &self.repr {

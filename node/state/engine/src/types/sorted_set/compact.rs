@@ -17,6 +17,7 @@ use core::ops::Range;
 
 use super::tree::SortKey;
 use crate::types::packed::{Buffer, Count};
+use crate::types::prefetch;
 
 const LENGTH_BITS: u32 = 5;
 const ONE_BYTE_LENGTH: u8 = 30;
@@ -35,6 +36,11 @@ pub struct Compact {
 }
 
 impl Compact {
+    #[inline]
+    pub fn prefetch(&self) {
+        prefetch(self.bytes.as_ptr());
+    }
+
     pub fn len(&self) -> usize {
         self.len.0 as usize
     }

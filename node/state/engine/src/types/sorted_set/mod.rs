@@ -20,6 +20,7 @@ use members::{MemberId, Members};
 use tree::{Element, SortKey};
 
 use crate::settings::Settings;
+use crate::types::prefetch::prefetch_whole;
 use crate::types::{KeyHasher, LazyFreeable, unindexed};
 use crate::work::WorkBudget;
 
@@ -125,6 +126,15 @@ impl Default for SortedSet {
 }
 
 impl SortedSet {
+    /// Prefetches the data that `self` points to. `self` should already be cached.
+    #[inline]
+    pub fn prefetch(&self) {
+        match &self.repr {
+            Repr::Listpack(compact) | Repr::Unindexed(compact) => compact.prefetch(),
+            Repr::Large(large) => prefetch_whole::<LargeSortedSet>(large),
+        }
+    }
+
     /// Reallocates the members of a large set from position `from` on. Returns the position at which
     /// `work` has run out, or `None` at the end.
     pub fn defragment(&mut self, from: usize, work: &mut WorkBudget) -> Option<usize> {
