@@ -129,8 +129,53 @@ pub(super) async fn run_merged(context: &mut Context) {
         large,
         watch_undeclared_write(context.fork(12)),
         pipeline_scripts(&mut pipelines),
+        pipeline_pops(context.fork(13)),
         compare_deadlines(&mut expiring)
     );
+}
+
+/// Pops from lists on alternating shards, of which some are empty. Only a pop that has answered with
+/// its element may have taken it.
+async fn pipeline_pops(mut context: Context) {
+    let (prefixes, mut client) = (keys(&context, "popped"), context.connect());
+    while !context.stop.get() {
+        sleep(context.rng.millis(0, 300)).await;
+        let (round, moves) = (context.next_value(), context.rng.percent(50));
+        let name = |index: usize| format!("{}:{round}:{index}", prefixes[index % 2]);
+        let (lists, targets): (Vec<_>, Vec<_>) = (0..6).map(|it| (name(it), name(it + 7))).unzip();
+        let filled: Vec<_> = lists.iter().filter(|_| context.rng.percent(85)).collect();
+        let pushes: Vec<_> = filled.iter().map(|list| vec!["RPUSH", list, list]).collect();
+        let outcomes = client.pipeline_outcomes(&pushes).await;
+        if !outcomes.iter().all(|it| matches!(it, Outcome::Reply(Reply::Integer(1)))) {
+            continue;
+        }
+        let pops: Vec<_> = (lists.iter().zip(&targets))
+            .map(|(list, target)| {
+                if moves {
+                    vec!["BLMOVE", list, target, "LEFT", "LEFT", "0.02"]
+                } else {
+                    vec!["BLPOP", list, "0.02"]
+                }
+            })
+            .collect();
+        for (list, outcome) in lists.iter().zip(client.pipeline_outcomes(&pops).await) {
+            let element = match outcome {
+                Outcome::Reply(Reply::Array(mut pair)) => pair.pop(),
+                Outcome::Reply(element @ Reply::Bulk(_)) => Some(element),
+                Outcome::Reply(Reply::Null) | Outcome::Refused => None,
+                _ => continue,
+            };
+            let is_own = element.as_ref().is_none_or(|it| it.as_str() == Some(list));
+            assert!(is_own, "the pop from {list} has the reply {element:?}");
+            if let Outcome::Reply(Reply::Integer(len)) = client.request(&["LLEN", list]).await {
+                let (found, expected) =
+                    (len + i64::from(element.is_some()), filled.contains(&list));
+                assert_eq!(found, i64::from(expected), "a pop from {list} was lost or repeated");
+            }
+        }
+        let all = lists.iter().chain(&targets).map(String::as_str);
+        client.request(&["DEL"].into_iter().chain(all).collect::<Vec<_>>()).await;
+    }
 }
 
 /// Increments two counters atomically, in one of several forms. No `values` may be returned twice.
@@ -269,9 +314,11 @@ async fn pipeline_scripts(context: &mut Context) {
         // Commands for one shard form one request.
         let stride = 1 + context.rng.below(3) as usize;
         let ids: Vec<_> = (0..6).map(|_| context.next_value().to_string()).collect();
+        // The gateway scouts a pipeline in which most scripts have undeclared keys.
+        let undeclared_percent = if context.rng.percent(25) { 90 } else { 15 };
         let request = |index: usize| {
             let other = &undeclared[context.rng.below(2) as usize];
-            let other = if context.rng.percent(15) { other } else { "" };
+            let other = if context.rng.percent(undeclared_percent) { other } else { "" };
             vec!["EVAL", SCRIPT, "1", &keys[index / stride % 2], other, &ids[index]]
         };
         let requests: Vec<_> = (0..6).map(request).collect();

@@ -9,12 +9,12 @@ use quoris_tests::node::Node;
 use super::Client;
 use super::shards::{connect, start};
 
-fn transactions(cluster: &Cluster) -> u64 {
+pub(super) fn transactions(cluster: &Cluster) -> u64 {
     info(cluster.nodes[0].address(), "quoris_transactions_committed").expect("the field exists")
 }
 
 /// Repeats `text` with the numbers from 0 for `#`.
-fn numbered(text: &str, count: usize) -> String {
+pub(super) fn numbered(text: &str, count: usize) -> String {
     (0..count).map(|it| text.replace('#', &it.to_string())).collect::<Vec<_>>().join("; ")
 }
 
@@ -55,6 +55,29 @@ fn workers_with_equal_pipelines_share_a_transaction_and_take_different_elements(
     for list in ["b", "{c}2", "{a}2"] {
         assert_eq!(workers[0].call(&format!("LRANGE {list} 0 -1")), all);
     }
+}
+
+#[test]
+fn workers_with_their_own_lists_share_a_transaction() {
+    const WORKERS: usize = 50;
+    let cluster = start(3, 1, &[]);
+    let mut workers: Vec<_> = (0..WORKERS).map(|_| connect(&cluster, 0)).collect();
+    workers.iter_mut().for_each(|worker| drop(worker.call("PING")));
+    workers[0].call(&numbered("RPUSH {a}# first# second#", WORKERS / 2));
+    let before = transactions(&cluster);
+    cluster.nodes[0].signal("-STOP");
+    for (index, worker) in workers.iter_mut().enumerate() {
+        worker.send(&"LMOVE {a}# {b}# LEFT RIGHT".replace('#', &(index / 2).to_string()));
+    }
+    cluster.nodes[0].signal("-CONT");
+    for (list, pair) in workers.chunks_mut(2).enumerate() {
+        let mut replies = [pair[0].read(1), pair[1].read(1)];
+        replies.sort_unstable();
+        assert_eq!(replies, [format!("first{list}"), format!("second{list}")]);
+    }
+    assert!(transactions(&cluster) - before <= 10);
+    let ranges = workers[0].call(&numbered("LRANGE {b}# 0 -1", WORKERS / 2));
+    assert_eq!(ranges, numbered("[first# second#]", WORKERS / 2));
 }
 
 #[test]

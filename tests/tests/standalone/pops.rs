@@ -4,6 +4,7 @@ use quoris_tests::client::{info, query_text, wait_for_field};
 use quoris_tests::node::Node;
 use quoris_tests::proxy::MUTE;
 
+use super::moves::{numbered, transactions};
 use super::shards::{connect, start};
 use super::{Client, Shard};
 
@@ -106,7 +107,7 @@ fn pops_of_a_lost_response_are_not_repeated() {
 }
 
 #[test]
-fn pops_take_one_request_for_each_change_of_shard() {
+fn few_pops_take_one_request_for_each_change_of_shard() {
     let cluster = start(3, 1, &[]);
     let mut client = connect(&cluster, 0);
     assert_eq!(client.call("RPUSH a 1 2 3 4 5; RPUSH b 1 2"), "5; 2");
@@ -117,6 +118,71 @@ fn pops_take_one_request_for_each_change_of_shard() {
     );
     assert_eq!(requests(&cluster.nodes[0]) - before, 3);
     assert_eq!(client.call("BLPOP a 0; BLMOVE a b LEFT LEFT 0; BLPOP b 0"), "[a 4]; 5; [b 5]");
+}
+
+#[test]
+fn pops_that_change_shard_often_share_a_transaction() {
+    let cluster = start(3, 1, &[]);
+    let mut client = connect(&cluster, 0);
+    for (fill, pops, replies) in [
+        ("RPUSH a #; RPUSH b #", "BLPOP a 0; BLPOP none b 0", "[a #]; [b #]"),
+        ("ZADD a # #; RPUSH b #", "BZPOPMIN a 0; BLPOP b 0", "[a # #]; [b #]"),
+        (
+            "RPUSH {a}# x#; RPUSH {b}# y#",
+            "BRPOPLPUSH {a}# {c}# 0; BRPOPLPUSH {b}# {b}to# 0",
+            "x#; y#",
+        ),
+    ] {
+        client.call(&numbered(fill, 8));
+        let before = (requests(&cluster.nodes[0]), transactions(&cluster));
+        assert_eq!(client.call(&numbered(pops, 8)), numbered(replies, 8));
+        assert_eq!((requests(&cluster.nodes[0]), transactions(&cluster) - 1), before, "{pops}");
+    }
+}
+
+#[test]
+fn a_transaction_of_pops_ends_before_the_first_that_blocks() {
+    let cluster = start(3, 1, &[]);
+    let [mut client, mut producer] = [0, 1].map(|node| connect(&cluster, node));
+    producer.call("RPUSH a 1 2 3 4; RPUSH b 1 2 3 4; SET c string");
+    let pops = "BLPOP a 0; BLPOP b 0";
+    client.send(&format!("{pops}; BLPOP c 0; {pops}; BLPOP {{c}}empty 0; {pops}; {pops}"));
+    let replies = client.read(5);
+    assert!(replies.starts_with("[a 1]; [b 1]; ") && replies.contains("WRONGTYPE"), "{replies}");
+    assert!(replies.ends_with("[a 2]; [b 2]"), "{replies}");
+    wait_for_field(cluster.nodes[0].address(), "blocked_clients", 1);
+    assert_eq!(producer.call("LLEN a; LLEN b; RPUSH {c}empty x"), "2; 2; 1");
+    assert_eq!(client.read(5), "[{c}empty x]; [a 3]; [b 3]; [a 4]; [b 4]");
+    let stats = client.call("INFO commandstats");
+    assert!(stats.contains("cmdstat_blpop:calls=10,"), "{stats}");
+}
+
+#[test]
+fn random_pipelines_of_pops_get_the_replies_of_one_node() {
+    const KEYS: [&str; 9] = ["a", "b", "c", "{a}2", "{b}2", "{c}2", "{a}3", "{b}3", "{c}3"];
+    let (cluster, node) = (start(3, 1, &[]), Node::start_gateway(&["--appendfsync", "no"]));
+    let (mut sharded, mut single) = (connect(&cluster, 0), Client::connect(node.address()));
+    let mut rng = fastrand::Rng::with_seed(1);
+    for round in 0..60 {
+        let fill = KEYS.map(|key| match rng.u8(..16) {
+            0 => format!("DEL {key}"),
+            1 => format!("SET {key} string"),
+            _ => format!("DEL {key}; RPUSH {key} {key}-{round} x"),
+        });
+        let (mut commands, move_percent) = (fill.to_vec(), [0, 20, 100][round % 3]);
+        for _ in 0..rng.usize(2..10) {
+            let [from, to] = [(); 2].map(|()| KEYS[rng.usize(..KEYS.len())]);
+            commands.push(match rng.u8(..20) {
+                0 => format!("BLPOP {from} never"),
+                _ if rng.u8(..100) < move_percent => format!("BLMOVE {from} {to} LEFT RIGHT 0.001"),
+                1..=4 => format!("BRPOP {from} {to} 0.001"),
+                _ => format!("BLPOP {from} 0.001"),
+            });
+        }
+        commands.extend(KEYS.map(|key| format!("LRANGE {key} 0 -1")));
+        let pipeline = commands.join("; ");
+        assert_eq!(sharded.call(&pipeline), single.call(&pipeline), "{pipeline}");
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@ use quoris_tests::wait;
 
 use super::Client;
 use super::colocation::{colocate, slot_of};
+use super::moves::numbered;
 use super::shards::{connect, start};
 
 /// Encodes a script that declares `b`.
@@ -34,6 +35,31 @@ fn a_script_that_leaves_its_shard_runs_once_and_in_order() {
     assert_eq!(client.call(&format!("MULTI; LLEN b; {read}; EXEC")), "OK; QUEUED; QUEUED; [3 1]");
     let stats = client.call("INFO errorstats");
     assert!(!stats.contains("errorstat_"), "{stats}");
+}
+
+#[test]
+fn pipelined_scripts_lock_their_undeclared_keys_in_one_more_attempt() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    let script = eval("redis.call('INCR', 'b') return redis.call('INCRBY', ARGV[1], ARGV[2])");
+    assert_eq!(client.call(&numbered(&format!("{script} key# #"), 16)), numbered("#", 16));
+    assert_eq!(client.call(&numbered("GET key#", 16)), numbered("#", 16));
+    assert_eq!(client.call("GET b"), "16");
+    assert_eq!(info(cluster.nodes[0].address(), "quoris_transactions_aborted"), Some(1));
+    // Only the first script is counted twice, because it starts before the gateway scouts.
+    let stats = client.call("INFO commandstats errorstats");
+    assert!(stats.contains("cmdstat_incrby:calls=17,") && !stats.contains("errorstat_"), "{stats}");
+}
+
+#[test]
+fn a_script_that_depends_on_the_end_of_an_earlier_one_is_not_awaited_by_the_scout() {
+    let cluster = start(3, 1, &[]);
+    let client = &mut connect(&cluster, 0);
+    let first = eval("redis.call('INCR', 'a') return redis.call('SET', 'b', 'a')");
+    let waiting = eval("while not redis.call('GET', 'b') do end return 1");
+    let following = eval("return redis.call('INCR', redis.call('GET', 'b') or 'c')");
+    let replies = client.call(&format!("{first}; {waiting}; {following}; {following}; EXISTS c"));
+    assert_eq!(replies, "OK; 1; 2; 3; 0");
 }
 
 #[test]

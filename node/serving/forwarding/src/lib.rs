@@ -41,7 +41,8 @@
 //!
 //! A blocking command shares its request only with the blocking writes (*pops*) that directly follow
 //! it, and only if it is one itself. The leader runs them in one entry, up to the first that finds
-//! nothing. That one blocks if it leads the request, and otherwise ends the request unexecuted.
+//! nothing. That one blocks if it leads the request, and otherwise ends the request unexecuted. Pops
+//! that change shard often run as a transaction, which ends in the same way but never blocks.
 //!
 //! Once the first pop has blocked or has an answer, those without one return to their connection's
 //! input. Each thus passes all checks again, and starts its timeout, when its turn comes.

@@ -33,6 +33,9 @@
 //! waits for a lock then, because that would be out of order. After a conflict, the next attempt starts
 //! with all keys seen so far. No lock is released before step 2, so this is still two-phase locking.
 //!
+//! A job with many such scripts first runs each up to its first undeclared key, and the next attempt
+//! starts with those keys. They then share one round trip.
+//!
 //! An attempt that waits long for one shard releases its other grants, and asks for them again with
 //! new reads once that shard has answered. A slow shard thus delays no keys of the others.
 //!

@@ -27,7 +27,7 @@ use quoris_types::Slot;
 use tokio::time::Instant;
 
 use crate::coordinator::{
-    self, Coordinator, CopyJob, CopyResult, Limits, Options, Outcome, Request,
+    self, Coordinator, CopyJob, CopyResult, Limits, Options, Outcome, Request, Routes,
 };
 use crate::locks::{Access, LockId, LockSet, LockedKey, Mode, Owner, Target, lock_id};
 use crate::participant::{
@@ -702,7 +702,8 @@ impl World {
             && let Some((id, job)) = self.gateways[index].jobs.pop_front()
         {
             let result = self.compute(&job);
-            self.gateways[index].coordinator.on_computed(id, Ok(result), self.now);
+            let routes = Routes { topology: &self.topology, connected: &[] };
+            self.gateways[index].coordinator.on_computed(id, Ok(result), routes, self.now);
         }
         let cx = Context::from_waker(Waker::noop());
         while let Poll::Ready(output) =

@@ -405,6 +405,19 @@ impl Forwarder {
         )
     }
 
+    /// See [`Coordinator::on_computed`].
+    pub fn on_computed(
+        &mut self,
+        id: TransactionId,
+        result: Result<coordinator::CopyResult, coordinator::CopyError>,
+        topology: &Topology,
+        now: Instant,
+    ) {
+        let connected: Vec<_> = self.confirmed_streams().map(|it| it.shard).collect();
+        let routes = coordinator::Routes { topology, connected: &connected };
+        self.coordinator.on_computed(id, result, routes, now);
+    }
+
     pub fn transaction_stats(&self) -> coordinator::Stats {
         self.coordinator.stats()
     }

@@ -3,14 +3,13 @@
 
 use quoris_engine::error::OUT_OF_MEMORY;
 use quoris_engine::{Args, CommandError};
-use quoris_forwarding::gateway::{Client, UnitKind};
+use quoris_forwarding::gateway::UnitKind;
 use quoris_resp::{Writer, encode_command};
 use quoris_shard_api::error::NO_DISK_SPACE;
 use quoris_shard_api::{ItemKind, Request, Transaction};
-use quoris_topology::ShardId;
 
 use super::run::{Runner, StepResult};
-use crate::forwarding::{is_congested, is_on_shard, shard_of};
+use crate::forwarding::is_congested;
 use crate::gateway::chunk::ParsedCommand;
 use crate::registry::{CommandEntry, Pipelining};
 use crate::session::{ConnectionState, apply_reply_mode};
@@ -25,33 +24,17 @@ impl Runner<'_> {
     /// Withdrawn pops are dispatched again. Their number is therefore limited by that of the pops
     /// since the last withdrawal, which keeps the total work linear. A proxy leaves that to its gateway.
     #[cold]
-    pub(super) fn may_follow_pop(&mut self, parsed: &ParsedCommand, args: &Args<'_>) -> bool {
+    pub(super) fn may_follow_pop(&self, parsed: &ParsedCommand, args: &Args<'_>) -> bool {
         let Runner { gateway, session, .. } = *self;
         let entry = parsed.command_index.map(|index| gateway.registry.entry(index));
-        let Some(entry) =
-            entry.filter(|it| it.command.is_write() && !it.has_handler && it.may_block(args))
-        else {
+        if !entry.is_some_and(|it| it.command.is_write() && !it.has_handler && it.may_block(args)) {
             return false;
-        };
+        }
         if let Some(proxy) = session.proxy() {
             return gateway.service.has_room_behind_pop() && !is_congested(gateway, &proxy.stream);
         }
         self.pop_count < POPS_MIN.max(session.pipeline.pop_streak() / 2)
-            && match session.standalone() {
-                Some(_) if gateway.routing.is_single_shard() => true,
-                Some(client) => self
-                    .first_pop_shard(&client.borrow())
-                    .is_some_and(|shard| is_on_shard(gateway, session, (entry, args), shard)),
-                None => gateway.service.has_room_behind_pop(),
-            }
-    }
-
-    /// The one shard that has the keys of the first pop that `client` has collected.
-    fn first_pop_shard(&mut self, client: &Client) -> Option<ShardId> {
-        if self.pop_shard.is_none() {
-            self.pop_shard = shard_of(self.gateway, self.session, client.first_collected()?);
-        }
-        self.pop_shard
+            && (session.standalone().is_some() || gateway.service.has_room_behind_pop())
     }
 
     /// Adds a write that may block to the open batch.

@@ -13,7 +13,6 @@ use quoris_resp::Protocol;
 use quoris_shard_api::{
     ItemKind, Keys, LeaderState, NoRoom, ReadOnlyVariant, Request, ServiceState,
 };
-use quoris_topology::ShardId;
 use tokio::time::Instant;
 
 use super::checks::{Access, Checked, Refusal, Subject};
@@ -55,8 +54,6 @@ pub(super) struct Runner<'a> {
     pub(super) has_joined_batch: bool,
     /// The number of blocking pops at the end of its commands in that batch.
     pub(super) pop_count: u16,
-    /// The shard to which those pops are forwarded, once it has been determined.
-    pub(super) pop_shard: Option<ShardId>,
     /// The estimated size of the replies to its reads in that batch.
     pub(super) batched_reply_bytes: usize,
     /// The gateway publishes a message once the forwarded commands are answered. A later message
@@ -79,7 +76,6 @@ impl<'a> Runner<'a> {
             is_unconstrained: false,
             has_joined_batch: false,
             pop_count: 0,
-            pop_shard: None,
             batched_reply_bytes: 0,
             has_deferred_message: false,
             timer: CommandTimer::new(&gateway.stats, &gateway.instruments, now),

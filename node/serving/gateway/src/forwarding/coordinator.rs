@@ -68,10 +68,11 @@ fn handle(gateway: &Rc<Gateway>, output: Output) -> Option<()> {
                 Box::pin(async move { serve_job(&*gateway?, id, client, request).await })
             });
             let run = Rc::clone(&gateway.service).run_on_copies(sessions, job, send);
-            let forwarder = Rc::clone(&gateway.forwarder);
+            let (forwarder, cluster) = (Rc::clone(&gateway.forwarder), Rc::clone(&gateway.cluster));
             gateway.tasks.spawn_later(async move {
                 let result = run.await;
-                forwarder.borrow_mut().coordinator().on_computed(id, result, Instant::now());
+                let topology = cluster.view.topology();
+                forwarder.borrow_mut().on_computed(id, result, &topology, Instant::now());
             });
         }
         Output::Finished(request, outcome) => {
@@ -140,7 +141,8 @@ fn record(gateway: &Gateway, session: &Session, request: &Request, outcome: &Out
     match outcome {
         Outcome::Done { replies, writes, .. } => {
             writes.iter().for_each(|(shard, index)| record_write(gateway, session, *shard, *index));
-            let first = split_reply(replies.as_deref().unwrap_or_default());
+            // Most replies have no error, which this finds out faster than parsing them.
+            let first = replies.as_deref().filter(|it| it.contains(&b'-')).and_then(split_reply);
             let replies = std::iter::successors(first, |it| split_reply(it.1));
             for (error, _) in replies.filter(|it| is_error(it.0)) {
                 let code = error[1..].split(u8::is_ascii_whitespace).next().unwrap_or_default();
@@ -150,7 +152,8 @@ fn record(gateway: &Gateway, session: &Session, request: &Request, outcome: &Out
         Outcome::Blocked(_) => {}
         _ => return,
     }
-    let (mut name, mut script_count) = ("", 0);
+    let (mut name, mut script_count, mut called) =
+        ("", 0, Vec::with_capacity(request.unit_count()));
     for (db, args) in request.commands() {
         let Some(entry) = gateway.registry.find(&args) else { continue };
         if entry.multi_role != MultiRole::Exec {
@@ -158,10 +161,13 @@ fn record(gateway: &Gateway, session: &Session, request: &Request, outcome: &Out
         }
         script_count += u64::from(entry.command.spec.group == Group::Scripting);
         if !request.options.has_blocked {
-            gateway.stats.record_calls(entry.command_index, 1, Duration::ZERO);
+            called.push(entry.command_index);
             let executed = ExecutedCommand { session, entry, args, db, duration: None };
             gateway.instruments.record_command(&executed, Source::Client);
         }
+    }
+    for run in called.chunk_by(u16::eq) {
+        gateway.stats.record_calls(run[0], run.len() as u64, Duration::ZERO);
     }
     let costs = [
         (&gateway.large_copies, u64::from(request.copied_bytes > LARGE_COPY_BYTES)),

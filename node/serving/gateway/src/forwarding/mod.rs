@@ -27,7 +27,6 @@ use tokio::time::Instant;
 
 pub(crate) use self::client::{advance, awaits_all_nodes, defer_completion};
 pub(crate) use self::proxy::is_congested;
-pub(crate) use self::route::{is_on_shard, shard_of};
 use crate::gateway::Gateway;
 use crate::session::CloseState;
 

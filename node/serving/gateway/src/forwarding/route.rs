@@ -221,23 +221,6 @@ impl Gateway {
     }
 }
 
-/// The shard of an encoded command whose keys are in one slot.
-pub(crate) fn shard_of(gateway: &Gateway, session: &Session, command: &[u8]) -> Option<ShardId> {
-    ClientView { gateway, session }.shard_of(command, session.options.db.get())
-}
-
-/// Whether the keys of a command are all on `shard`.
-pub(crate) fn is_on_shard(
-    gateway: &Gateway,
-    session: &Session,
-    (entry, args): (&CommandEntry, &Args<'_>),
-    shard: ShardId,
-) -> bool {
-    let (topology, db) = (gateway.cluster.view.topology(), session.options.db.get());
-    let owner = |index| topology.shard_of(topology.colocation().slot_of(db, args.get(index)));
-    !entry.any_key(args, |index| owner(index).is_none_or(|it| it.id != shard))
-}
-
 /// A ping to a hung leader fails seconds before its stream does.
 fn reaches_all_shards(gateway: &Gateway, forwarder: &Forwarder, topology: &Topology) -> bool {
     let is_alive = |node| gateway.cluster.monitor.health_of(node).liveness == Liveness::Alive;

@@ -1,6 +1,6 @@
 //! Decides which of the requests that can start share a transaction.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quoris_topology::ShardId;
 
@@ -22,6 +22,8 @@ pub(super) struct Group {
     pub(super) rivals: Vec<(ClientId, Vec<ShardId>)>,
     key_count: usize,
     bytes: usize,
+    /// For `Class::Move`, the index of a request with each key.
+    movers: BTreeMap<LockId, usize>,
     // The rest is kept only for `Class::Dependent`.
     copied: BTreeSet<LockId>,
     not_copied: BTreeSet<LockId>,
@@ -40,6 +42,9 @@ impl Group {
             let is_copied = request.copied.contains(&key.id);
             (if is_copied { &mut self.copied } else { &mut self.not_copied }).insert(key.id);
             self.written.extend((key.mode == Mode::Exclusive).then_some(NameHash::of_lock(key.id)));
+        }
+        if request.class == Class::Move {
+            self.movers.extend(request.keys.iter().map(|key| (key.id, self.requests.len())));
         }
         self.requests.push(request);
     }
@@ -60,15 +65,26 @@ impl Group {
         let first = &self.requests[0];
         let is_alone = |it: &Request| it.class == Class::Alone || it.retry.is_alone;
         let kind = |it: &Request| {
-            let retry = (it.retry.is_large, it.retry.follows_failed_watch);
+            let retry = (it.retry.is_large, it.retry.follows_failed_watch, it.retry.is_scouted);
             (it.options.acl_version, it.colocation_version, it.is_separable(), retry)
         };
         !(is_alone(first) || is_alone(request))
-            && (&first.class, kind(first)) == (&request.class, kind(request))
+            && (first.class, kind(first)) == (request.class, kind(request))
             && self.key_count < KEYS_MAX
             && self.bytes < BYTES_MAX
-            && (request.class != Class::Dependent
-                || self.copies_same_keys(request) && !self.writes_watched_key(request))
+            && match request.class {
+                Class::Dependent => {
+                    self.copies_same_keys(request) && !self.writes_watched_key(request)
+                }
+                Class::Move => self.is_repeated_or_unrelated(request),
+                _ => true,
+            }
+    }
+
+    /// The element that a move takes is known only if equal moves alone precede it on its keys.
+    fn is_repeated_or_unrelated(&self, request: &Request) -> bool {
+        let mover = request.keys.iter().find_map(|key| self.movers.get(&key.id));
+        mover.is_none_or(|at| self.requests[*at].has_same_calls(request))
     }
 
     /// All commands of a key must run in one place.

@@ -63,7 +63,9 @@ pub struct Limits {
 pub enum Outcome {
     /// It was executed.
     Done {
-        /// One per unit, or `None` if they were too large to be recovered.
+        /// It is less than that of all units only for a [run of pops](Options::is_pop_run).
+        unit_count: usize,
+        /// One per executed unit, or `None` if they were too large to be recovered.
         replies: Option<Vec<u8>>,
         /// The shards that have written, each with a log index at or after the write.
         writes: Vec<(ShardId, u64)>,
@@ -221,9 +223,10 @@ impl Coordinator {
         &mut self,
         id: TransactionId,
         result: Result<CopyResult, CopyError>,
+        routes: Routes<'_>,
         now: Instant,
     ) {
-        self.update(id, |attempt| attempt.on_computed(result, now));
+        self.update(id, |attempt| attempt.on_computed(result, routes, now));
     }
 
     /// Wakes the clients that are blocked on a key, or on any.
@@ -432,14 +435,19 @@ impl Coordinator {
                 self.stats.committed += 1;
                 let (writes, plan) = (attempt.writes(), &mut attempt.plan);
                 let publisher = plan.home.filter(|_| plan.publishes).map(|at| plan.shards[at].id);
-                for request in requests {
+                for mut request in requests {
                     let Options { client, blocks_since, .. } = request.options;
+                    plan.run_lens.get(&client).inspect(|len| request.truncate_run(**len));
+                    let unit_count = request.unit_count();
                     let outcome = match plan.replies(&request) {
+                        _ if unit_count == 0 => Outcome::Returned,
                         Some(reply) if blocks_since.is_some() && is_null(&reply) => {
                             self.waiters.on_checked(client, plan.has_found_other_type);
                             Outcome::Blocked(plan.rewritten.remove(&client))
                         }
-                        replies => Outcome::Done { replies, writes: writes.clone(), publisher },
+                        replies => {
+                            Outcome::Done { unit_count, replies, writes: writes.clone(), publisher }
+                        }
                     };
                     self.finish(request, outcome);
                 }

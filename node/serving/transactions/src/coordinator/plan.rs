@@ -11,18 +11,21 @@ use quoris_engine::CommandError;
 use quoris_engine::commands::{copies, streams};
 use quoris_engine::error::WRONG_TYPE;
 use quoris_engine::spec::{FindKeys, Group};
-use quoris_engine::transactions::{Change, CommandList, CopiedKey, Fallback};
+use quoris_engine::transactions::{Change, CommandList, CopiedKey, Fallback, UndeclaredKey};
 use quoris_resp::encoded::{body, bulk, elements, integer, is_error, is_null};
 use quoris_resp::{Protocol, Writer, encode_command, split_reply};
 use quoris_topology::ShardId;
 
 use super::method::{Inspection, Merge, Method};
-use super::request::{CallView, Key, Options, Request};
+use super::request::{CallView, Class, Key, Options, Request};
 use crate::ClientId;
 use crate::locks::{LockId, LockSet, LockedKey, Mode};
 
 /// The room that a reply initially has for each key.
 const SHORT_REPLY_BYTES: usize = 16;
+
+/// The buffers of a plan are sized in advance for at most this many bytes of commands.
+const RESERVED_BYTES_MAX: usize = 64 << 10;
 
 /// A value with more bytes of memory stays on its shard, unless a command needs all of it.
 pub(super) const COPY_BYTES_MAX: &[u8] = b"16384";
@@ -36,6 +39,9 @@ pub struct CopyJob {
     pub time_ms: u64,
     /// The newest version of the function libraries on the shards, if all have reported theirs.
     pub function_version: Option<u64>,
+    /// It may end with [`CopyError::NeedsKeys`], instead of locking the undeclared keys of each script
+    /// in a round trip of its own.
+    pub may_scout: bool,
 }
 
 /// The commands of one unit that run on copies.
@@ -56,6 +62,8 @@ pub enum CopyError {
     Declined,
     /// The client's request needs the whole values of the keys at these indexes.
     NeedsCopies(ClientId, Vec<usize>),
+    /// The scripts of these clients are likely to access these keys.
+    NeedsKeys(Vec<(ClientId, UndeclaredKey)>),
     /// The script of a unit was killed, or has exceeded its time limit.
     Stopped { client: ClientId, unit: usize, error: CommandError },
     /// The units together have exceeded a limit.
@@ -156,6 +164,8 @@ pub(super) struct Plan {
     pub(super) has_found_other_type: bool,
     /// Blocking stream reads with the IDs that they have resolved.
     pub(super) rewritten: BTreeMap<ClientId, Vec<u8>>,
+    /// How many calls of each run of pops are executed.
+    pub(super) run_lens: BTreeMap<ClientId, usize>,
     gateway: Exchange,
     has_gateway_commands: bool,
     pub(super) copies: Vec<CopyOrigin>,
@@ -177,6 +187,7 @@ impl Plan {
             locks,
             ..Plan::default()
         };
+        plan.reserve(requests);
         let whole: BTreeSet<_> = requests.iter().flat_map(|it| &it.whole_copies).collect();
         for ((db, name), key) in copied_keys(requests) {
             plan.copies.push(CopyOrigin {
@@ -196,7 +207,13 @@ impl Plan {
             plan.ask(&it.key, &[if it.value.is_some() { b"GET" } else { b"EXISTS" }, &it.name]);
             plan.lock(&it.key, &it.name, is_exclusive);
         }
-        for (position, request) in requests.iter().enumerate() {
+        let mut move_counts = BTreeMap::new();
+        for request in requests {
+            let position = if request.class == Class::Move {
+                *move_counts.entry(request.keys[0].id).and_modify(|it| *it += 1).or_insert(0)
+            } else {
+                0
+            };
             request.calls().for_each(|view| plan.ask_inspection(view, position));
         }
         for request in requests {
@@ -209,6 +226,18 @@ impl Plan {
             }
         }
         plan
+    }
+
+    /// Makes room for the usual plan, in which the keys are spread evenly.
+    fn reserve(&mut self, requests: &[Request]) {
+        let bytes = requests.iter().map(Request::size_bytes).sum::<usize>().min(RESERVED_BYTES_MAX);
+        let (share, writes) = (bytes * 3 / 2 / self.shards.len().max(1), requests[0].writes());
+        for shard in &mut self.shards {
+            shard.keys.reserve(share / 2);
+            let exchange = if writes { &mut shard.part } else { &mut shard.reads };
+            exchange.commands.reserve(share);
+        }
+        self.answers.reserve(requests.iter().map(Request::unit_count).sum());
     }
 
     /// Computes the parts from the replies to the reads, except what the returned job adds.
@@ -242,6 +271,10 @@ impl Plan {
         }
         let mut units = Vec::new();
         for request in requests {
+            if request.options.is_pop_run {
+                self.plan_pops(request);
+                continue;
+            }
             let (mut calls, Options { client, is_divisible, .. }) =
                 (request.calls(), &request.options);
             let fallback = match is_divisible {
@@ -265,8 +298,25 @@ impl Plan {
             }
         }
         let time_ms = grant_times_ms.iter().copied().max().unwrap_or(0);
-        let job = CopyJob { keys, units, time_ms, function_version: None };
+        let may_scout = !requests[0].retry.is_scouted;
+        let job = CopyJob { keys, units, time_ms, function_version: None, may_scout };
         Ok(self.has_gateway_commands.then_some(job))
+    }
+
+    /// Adds the calls of a [run of pops](Options::is_pop_run), up to the first that would block.
+    fn plan_pops(&mut self, request: &Request) {
+        let (mut calls, earlier_count) = (request.calls(), self.answers.len());
+        for view in calls.by_ref() {
+            let Method::Inspect(inspection) = view.call.method else {
+                unreachable!("a run of pops has only inspections")
+            };
+            match self.inspect(inspection, view) {
+                Answer::Fixed(reply) if is_null(&reply) => break,
+                answer => self.answers.push_back(answer),
+            }
+        }
+        calls.flat_map(|view| view.keys).for_each(|key| drop(self.inspected(key)));
+        self.run_lens.insert(request.options.client, self.answers.len() - earlier_count);
     }
 
     /// Appends the changes to the parts. No other command of a part concerns their keys.

@@ -46,6 +46,9 @@ pub struct Options {
     pub is_divisible: bool,
     /// Although it is divisible, it takes units that need copies, or moves across shards.
     pub allows_copies: bool,
+    /// It is divisible, and its units are blocking pops or moves. Only those before the first that
+    /// finds nothing are executed and answered.
+    pub is_pop_run: bool,
     /// A leader has returned its first unit, because a script needs keys of other slots.
     pub has_undeclared_keys: bool,
     /// For a blocking command, when its timeout has started.
@@ -66,6 +69,8 @@ pub(super) struct Retry {
     pub(super) is_large: bool,
     /// Another client's watch has aborted its attempt. Later clients do not join its next ones.
     pub(super) follows_failed_watch: bool,
+    /// Its scripts have been [scouted](super::CopyJob::may_scout).
+    pub(super) is_scouted: bool,
     /// Extends the timeouts of its steps and grants.
     pub(super) extra_time: Duration,
 }
@@ -110,7 +115,7 @@ pub(super) struct Condition {
 }
 
 /// Only requests of the same class share a transaction.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Class {
     Read,
     Write,
@@ -118,8 +123,8 @@ pub(super) enum Class {
     Dependent,
     /// Pops of one element, and reads of consumer groups.
     Pop,
-    /// These very moves, in this database. No key occurs twice among them.
-    Move(u16, Vec<Bytes>),
+    /// Moves in one database, among which no key occurs twice.
+    Move,
     #[default]
     Alone,
 }
@@ -275,6 +280,7 @@ impl Request {
             _ if command.has_unnamed_keys(args) => return Err(Refusal::Unsupported),
             keys if keys.is_empty() || spec.group == Group::Scripting => Method::Copy,
             _ if command.needs_trial(args, self.options.cluster_version) => Method::Copy,
+            keys if self.options.is_pop_run => method::declared(command, args, keys.len()),
             [_] => Method::Whole,
             keys => match method::declared(command, args, keys.len()) {
                 split @ Method::Split(_) => split,
@@ -302,6 +308,9 @@ impl Request {
     /// workers of one queue still share a transaction.
     fn admit_to_run(&mut self, call: &Call, args: &Args<'_>, topology: &Topology) -> bool {
         let keys = &self.keys[call.keys.clone()];
+        if self.options.is_pop_run && self.moved.is_empty() && call.pops_one() {
+            return true;
+        }
         if self.options.allows_copies && self.moved.len() == 2 * self.calls.len() {
             if let [source, target] = keys
                 && call.is_move(args)
@@ -312,17 +321,17 @@ impl Request {
                 self.moved.extend(keys.iter().map(|key| key.id).zip(call.keys.clone()));
                 return true;
             }
-            if self.calls.iter().any(Call::moves_across_shards) {
+            if self.calls.iter().any(Call::is_inspected_move) {
                 return false;
             }
         }
         // The scripts of colocated keys run on their shard, where they need not declare them.
         let is_spread =
             |key: &Key| topology.colocation().colocated_slot(key.db, args.get(key.index)).is_none();
-        call.is_mergeable()
-            || call.method == Method::Copy
-                && self.options.allows_copies
-                && (self.options.has_undeclared_keys || keys.iter().any(is_spread))
+        let is_copied = call.method == Method::Copy
+            && self.options.allows_copies
+            && (self.options.has_undeclared_keys || keys.iter().any(is_spread));
+        !self.options.is_pop_run && (call.is_mergeable() || is_copied)
     }
 
     fn add_conditions(
@@ -445,6 +454,17 @@ impl Request {
         })
     }
 
+    pub(super) fn has_same_calls(&self, other: &Request) -> bool {
+        let calls = |it| Request::calls(it).map(|view| (view.call.db, view.encoded));
+        calls(self).eq(calls(other))
+    }
+
+    /// Drops the calls of a [run of pops](Options::is_pop_run) that have not been executed.
+    pub(super) fn truncate_run(&mut self, len: usize) {
+        self.units.truncate(len);
+        self.calls.truncate(len);
+    }
+
     pub(super) fn all_keys(&self) -> impl Iterator<Item = &Key> {
         let conditions = self.conditions.iter().map(|it| &it.key);
         self.keys.iter().chain(conditions).chain(self.undeclared.values())
@@ -500,7 +520,7 @@ impl Request {
         let reads = |it: &Call| !it.command.is_write() || it.command.spec.group == Group::Scripting;
         self.options.is_tracked = self.options.is_tracked && self.calls.iter().any(reads);
         let is_plain = self.calls.iter().all(Call::is_mergeable);
-        if !is_plain {
+        if !(is_plain || self.options.is_pop_run) {
             self.choose_copies();
         }
         let Options { is_tracked, noloop, no_touch, blocks_since, .. } = self.options;
@@ -518,21 +538,10 @@ impl Request {
             _ if is_plain && !watches => Class::Read,
             calls if calls.iter().all(may_depend) && blocks_since.is_none() => Class::Dependent,
             _ if watches => Class::Alone,
-            [
-                Call {
-                    method:
-                        Method::Inspect(Inspection::Pop { has_count: false } | Inspection::ReadGroup),
-                    ..
-                },
-            ] => Class::Pop,
-            calls @ [first, ..]
-                if (calls.len() == 1 || self.options.is_divisible)
-                    && calls.iter().any(Call::moves_across_shards) =>
-            {
-                // The bytes between two calls can hold units that are not part of the request.
-                let moves = calls.iter().map(|call| self.bytes.slice(call.bytes.clone()));
-                Class::Move(first.db, moves.collect())
-            }
+            [Call { method: Method::Inspect(Inspection::ReadGroup), .. }] => Class::Pop,
+            [_, _, ..] if !self.options.is_divisible => Class::Alone,
+            calls if calls.iter().all(Call::pops_one) => Class::Pop,
+            calls if calls.iter().any(Call::is_inspected_move) => Class::Move,
             _ => Class::Alone,
         };
     }
@@ -601,12 +610,16 @@ impl Call {
     /// Whether it moves one element between two lists, on one shard or across shards.
     fn is_move(&self, args: &Args<'_>) -> bool {
         let declared = || method::declared(self.command, args, self.keys.len());
-        self.moves_across_shards()
+        self.is_inspected_move()
             || self.is_mergeable()
                 && matches!(declared(), Method::Inspect(Inspection::MoveElement { .. }))
     }
 
-    fn moves_across_shards(&self) -> bool {
+    fn pops_one(&self) -> bool {
+        self.method == Method::Inspect(Inspection::Pop { has_count: false })
+    }
+
+    fn is_inspected_move(&self) -> bool {
         matches!(self.method, Method::Inspect(Inspection::MoveElement { .. }))
     }
 

@@ -194,11 +194,6 @@ impl Client {
         &self.buffer[start..]
     }
 
-    /// The commands of the first unit that has been collected.
-    pub fn first_collected(&self) -> Option<&[u8]> {
-        self.buffer.get(self.units.front()?.range.clone())
-    }
-
     /// Whether no further unit may be added. `has_memory` tells whether a long pipeline is affordable.
     #[inline]
     pub fn is_full(&self, has_memory: impl FnOnce() -> bool) -> bool {

@@ -63,12 +63,18 @@ impl Client {
             return false;
         }
         let allows_copies = !self.pipeline.excludes_copies;
-        let options = Options { is_divisible: true, allows_copies, ..self.options(env) };
+        let is_pop_run = matches!(self.units[0].kind, UnitKind::Blocking { writes: true });
+        if is_pop_run && !allows_copies {
+            return false;
+        }
+        let options =
+            Options { is_divisible: true, allows_copies, is_pop_run, ..self.options(env) };
         let units_max = self.units.len().min(PIPELINE_UNITS_MAX >> self.pipeline.divisions);
         let (mut request, topology) =
             (Request::new(options, self.pipeline.commands.clone(), units_max), env.topology());
         let is_plain = |unit: &&Unit| match &unit.kind {
             UnitKind::Transaction(transaction) => transaction.watch.is_none(),
+            UnitKind::Blocking { .. } => is_pop_run,
             kind => matches!(kind, UnitKind::Read | UnitKind::Write),
         };
         let units = self.units.iter().filter(|unit| unit.needs_leader()).take_while(is_plain);
@@ -140,7 +146,8 @@ impl Client {
                     );
                 }
             }
-            Outcome::Done { replies: None, .. } => {
+            Outcome::Done { replies: None, unit_count, .. } => {
+                self.sent_units().skip(unit_count).for_each(|unit| unit.is_sent = false);
                 // Node commands of a transaction, such as `SELECT`, have not run.
                 let has_parts = |it: &mut Unit| matches!(&it.kind, UnitKind::Transaction(it) if it.parts.is_some());
                 if self.sent_units().any(has_parts) {

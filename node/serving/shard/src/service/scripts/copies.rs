@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::StopReason;
 use super::fiber::ScriptFiber;
 use super::run::Setting;
+use super::scout::Scout;
 use crate::service::Service;
 
 /// How many jobs may have scripts or remote keys. Each can use the memory limit of a script while it waits.
@@ -93,6 +94,7 @@ struct JobHost<F: Frontend> {
     send_request: SendRequest,
     /// The client of the running command.
     client: Cell<ClientId>,
+    scout: RefCell<Scout>,
 }
 
 impl<F: Frontend> JobHost<F> {
@@ -133,7 +135,8 @@ impl<F: Frontend> JobHost<F> {
 
 impl<F: Frontend> CopyHost for JobHost<F> {
     fn request(&self, request: ShardRequest) -> Option<ShardResponse> {
-        self.wait(|_| (self.send_request)(self.client.get(), request))?
+        let answer = self.scout.borrow_mut().answer(self.client.get(), request);
+        answer.unwrap_or_else(|it| self.wait(|_| (self.send_request)(self.client.get(), it))?)
     }
 
     fn await_committed(&self) -> bool {
@@ -157,14 +160,14 @@ impl<F: Frontend> Service<F> {
         job: CopyJob,
         send_request: SendRequest,
     ) -> JobResult<CopyResult> {
-        let (mut has_scripts, mut may_be_stale) = (false, false);
+        let (mut script_count, mut may_be_stale) = (0, false);
         for unit in &job.units {
             CommandList::for_each(&unit.commands, |PartCommand { args, .. }| {
                 let engine = self.engine.metadata();
                 let Some(command) = engine.resolve(&args).filter(|it| is_script(it)) else {
                     return;
                 };
-                has_scripts = true;
+                script_count += 1;
                 // Unlike a cached script, a function can have been replaced.
                 may_be_stale |= engine.lacks_script(command, &args)
                     || command.spec.script_role == Some(ScriptRole::RunsFunction)
@@ -172,7 +175,7 @@ impl<F: Frontend> Service<F> {
             });
         }
         let has_remote_keys = job.keys.iter().any(|key| key.remote_bytes.is_some());
-        if !has_scripts && !has_remote_keys {
+        if script_count == 0 && !has_remote_keys {
             let _executing = self.begin_work(Work::UncommittedWrite);
             return self.execute_copy_job(&clients, &job, None);
         }
@@ -187,16 +190,27 @@ impl<F: Frontend> Service<F> {
         };
         let permit = timeout(self.job_wait_max(), until_ready).await;
         let (mut permit, service) = (permit.map_err(|_| CopyError::Declined)?, Rc::clone(&self));
-        let host =
-            Rc::new(JobHost { service: Rc::downgrade(&self), send_request, client: 0.into() });
-        let run = move || service.execute_copy_job(&clients, &job, Some(&host));
+        let scout = if job.may_scout { Scout::for_scripts(script_count) } else { Scout::Off };
+        let host = Rc::new(JobHost {
+            service: Rc::downgrade(&self),
+            send_request,
+            client: 0.into(),
+            scout: scout.into(),
+        });
+        let job_host = Rc::clone(&host);
+        let run = move || service.execute_copy_job(&clients, &job, Some(&job_host));
         let fiber = ScriptFiber::new(Rc::clone(&self), run);
         let mut fiber = fiber.map_err(|_| CopyError::Rejected(OUT_OF_MEMORY))?;
         loop {
             if let Some(result) = fiber.run_slice() {
-                return result;
+                let scouted = host.scout.take().finish();
+                return scouted.map_or(result, |keys| Err(CopyError::NeedsKeys(keys)));
             }
             let Some(mut awaited) = state.awaited.take() else {
+                if host.scout.borrow().is_active() {
+                    // It might never end, because the earlier scripts are incomplete.
+                    host.stop_script();
+                }
                 fiber.pause().await;
                 continue;
             };
@@ -269,14 +283,16 @@ impl<F: Frontend> Service<F> {
                 scratch.set_fallback(unit.fallback);
                 host.inspect(|host| host.client.set(unit.client));
                 CommandList::for_each(&unit.commands, |command| {
-                    if result.is_ok() {
-                        result = self.run_on_scratch(
-                            scratch,
-                            host,
-                            (unit, client),
-                            command,
-                            &mut replies,
-                        );
+                    if result.is_err() {
+                        return;
+                    }
+                    result =
+                        self.run_on_scratch(scratch, host, (unit, client), command, &mut replies);
+                    let scout = host.map(|it| it.scout.borrow()).filter(|it| it.is_active());
+                    match scout.map(|it| it.should_continue()) {
+                        Some(true) if scratch.take_abandonment().is_some() => result = Ok(()),
+                        Some(false) => result = Err(CopyError::Declined),
+                        _ => {}
                     }
                 });
             }
@@ -322,7 +338,10 @@ impl<F: Frontend> Service<F> {
             let info = info.expect("the frontend has all commands of the engine");
             let call = Call { client, command: info, kind: ItemKind::Write, args, db };
             self.engine.metadata().lend_script(scratch, command, &args);
-            let end = self.run_script(&call, Setting::Read, reply, |it| run(scratch, it));
+            let is_scouting = host.is_some_and(|it| it.scout.borrow().is_active());
+            let setting = if is_scouting { Setting::Scouting } else { Setting::Read };
+            let end = self.run_script(&call, setting, reply, |it| run(scratch, it));
+            host.inspect(|it| it.scout.borrow_mut().on_script_ended());
             self.engine.metadata().adopt_script(scratch, command, &args);
             match (end.stop_reason, end.result) {
                 _ if self.scripts.fiber_control.is_fiber_killed() => {

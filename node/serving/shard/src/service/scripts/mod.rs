@@ -24,6 +24,7 @@ mod copies;
 mod execute;
 mod fiber;
 mod run;
+mod scout;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

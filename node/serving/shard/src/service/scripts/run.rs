@@ -22,6 +22,8 @@ use crate::service::Service;
 pub(super) enum Setting {
     /// Outside a log entry.
     Read,
+    /// Only to [find its keys](super::scout). The frontend does not learn of it.
+    Scouting,
     /// In a speculation.
     Speculative,
     /// In a speculation, after a write of its transaction that cannot be undone.
@@ -48,13 +50,14 @@ impl<F: Frontend> Service<F> {
         run: impl FnOnce(&mut Writer<'_>) -> Result,
     ) -> ScriptEnd<F> {
         let (scripts, frontend) = (&self.scripts, self.frontend());
+        let frontend = Some(frontend).filter(|_| setting != Setting::Scouting);
         let (is_speculative, can_undo) =
             (setting != Setting::Read, setting != Setting::Irreversible);
         let is_function = call.command.has_role(ScriptRole::RunsFunction);
         if is_function {
             encode_command(&mut scripts.function_request.borrow_mut(), call.args.from(0));
         }
-        frontend.begin_script(call, is_speculative);
+        frontend.as_ref().inspect(|it| it.begin_script(call, is_speculative));
         scripts.current.set(Some(RunningScript { started_at: Instant::now(), is_function }));
         scripts.is_forwarded.set(call.client.forwarded_request().is_some());
         scripts.was_reversible.set(can_undo);
@@ -72,7 +75,7 @@ impl<F: Frontend> Service<F> {
             return ScriptEnd {
                 result: Ok(()),
                 stop_reason,
-                calls: frontend.end_script(call, &Ok(())),
+                calls: frontend.and_then(|it| it.end_script(call, &Ok(()))),
             };
         }
         // A fiber that is dropped can outlive the host.
@@ -102,7 +105,7 @@ impl<F: Frontend> Service<F> {
             reply.error(error.as_str());
             result = Err(error);
         }
-        let calls = frontend.end_script(call, &result);
+        let calls = frontend.and_then(|it| it.end_script(call, &result));
         ScriptEnd { result, stop_reason, calls }
     }
 

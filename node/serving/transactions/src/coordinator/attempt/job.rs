@@ -21,6 +21,9 @@ use crate::coordinator::request::{Key, Request, name_cost_bytes};
 use crate::locks::{LockedKey, Mode, NameHash};
 use crate::{BYTES_MAX, ClientId};
 
+/// The limit on the [cost](name_cost_bytes) of the keys that an attempt locks on a guess.
+const SCOUTED_BYTES_MAX: usize = 512 << 10;
+
 /// One round trip of a job to the shards.
 pub enum JobStep {
     Call(RemoteCall),
@@ -138,6 +141,25 @@ impl Attempt {
             self.extend(at, Lock { keys, reads, ..self.empty_lock() });
         }
         Ok(keys)
+    }
+
+    /// Notes keys for the next attempt. Those that are left out are locked when a script meets them.
+    pub(super) fn add_scouted(&mut self, keys: Vec<(ClientId, UndeclaredKey)>, routes: Routes<'_>) {
+        self.requests.iter_mut().for_each(|request| request.retry.is_scouted = true);
+        if routes.topology.colocation().version != self.requests[0].colocation_version {
+            return;
+        }
+        let mut spare_bytes = SCOUTED_BYTES_MAX;
+        for (client, UndeclaredKey { db, name, .. }) in keys {
+            let Some(rest) = spare_bytes.checked_sub(name_cost_bytes(&name)) else { return };
+            spare_bytes = rest;
+            let key = Key::new(db, &name, routes.topology).ok();
+            let Some(key) = key.filter(|it| routes.connected.contains(&it.shard)) else { continue };
+            let position = self.position_of(client);
+            let writes = self.requests[position].writes();
+            let key = Key { mode: Mode::exclusive_if(writes), may_change: writes, ..key };
+            self.requests[position].add_undeclared(&name, key);
+        }
     }
 
     fn read_database(

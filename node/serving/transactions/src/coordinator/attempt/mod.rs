@@ -263,7 +263,12 @@ impl Attempt {
         self.advance(now);
     }
 
-    pub(super) fn on_computed(&mut self, result: Result<CopyResult, CopyError>, now: Instant) {
+    pub(super) fn on_computed(
+        &mut self,
+        result: Result<CopyResult, CopyError>,
+        routes: Routes<'_>,
+        now: Instant,
+    ) {
         assert_eq!(self.phase, Phase::Computing, "a job has one result");
         match result {
             Ok(result) => {
@@ -277,6 +282,10 @@ impl Attempt {
                     client,
                     keys.map(|it| (it.id, it.remote_bytes)).collect(),
                 ));
+            }
+            Err(CopyError::NeedsKeys(keys)) => {
+                self.add_scouted(keys, routes);
+                self.abort(Failure::NeedsKeys);
             }
             Err(CopyError::Stopped { client, unit, error }) => {
                 self.abort(Failure::Stopped(client, unit, error.as_str().into()));
