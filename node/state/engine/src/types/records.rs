@@ -9,6 +9,9 @@
 //! two cache misses. A record longer than [`INLINE_BYTES_MAX`] would make its neighbors expensive
 //! to move, so it is *external*: it is allocated separately and the chunk stores its number.
 //!
+//! The allocator's size classes are up to a quarter apart. If a few records would push a chunk into
+//! the next class, they are *spilled*: they become external too, where that takes less.
+//!
 //! Clones share the list of chunks ([`Segments`]) and each chunk, and copy them on write.
 
 use alloc::boxed::Box;
@@ -28,9 +31,14 @@ const CHUNK_RECORDS: usize = 32;
 /// Size of a chunk's header of end offsets.
 const HEADER_BYTES: usize = 2 * CHUNK_RECORDS;
 /// Maximum size in bytes of a record stored inline.
-const INLINE_BYTES_MAX: usize = 256;
-/// Flag in the end offset of an external record. Offsets never reach it: 64 + 32 * 256 bytes.
+const INLINE_BYTES_MAX: usize = 640;
+/// Flag in the end offset of an external record. Offsets never reach it: 64 + 32 * 640 bytes.
 const EXTERNAL_FLAG: u16 = 1 << 15;
+/// Size of the number of an external record.
+const NUMBER_BYTES: usize = size_of::<u32>();
+
+/// Shorter records are never spilled. They would save too little for their slower lookups.
+const SPILLED_BYTES_MIN: usize = 64;
 
 /// From this many chunks on, a new one is allocated at its expected size, which is then negligible.
 const PREALLOCATION_CHUNKS_MIN: usize = 32;
@@ -83,7 +91,7 @@ impl Records {
             self.begin_chunk();
         }
         self.len += 1;
-        if size <= INLINE_BYTES_MAX {
+        if self.belongs_inline(self.len - 1, 0, size) {
             write(self.chunks.get_mut(number).append(index_in_chunk, size, 0));
             self.inline_bytes += size;
         } else {
@@ -99,25 +107,32 @@ impl Records {
 
     /// Empties record `index` until [`Records::fill`] replaces it.
     pub fn vacate(&mut self, index: usize) {
-        drop(self.take(index));
+        self.release(index);
+        self.chunks.get_mut(index / CHUNK_RECORDS).resize(index % CHUNK_RECORDS, 0);
     }
 
     /// Stores a record at a vacated index.
     pub fn fill(&mut self, index: usize, record: Vec<u8>) {
-        self.store(index, OwnedRecord::new(record));
+        self.store(index, OwnedRecord::Copied(record));
     }
 
-    /// Shrinks the full last chunk and starts a new one with the same capacity, or a quarter of it.
+    /// Shrinks the full last chunk and starts a new one with the same capacity, or an eighth of it.
     fn begin_chunk(&mut self) {
         let mut capacity = HEADER_BYTES;
         if let Some(last) = self.chunks.len().checked_sub(1) {
+            if let Some(index_in_chunk) = self.chunks.get(last).record_to_spill() {
+                let index = last * CHUNK_RECORDS + index_in_chunk;
+                let record = self.to_owned_record(index);
+                self.release(index);
+                self.store_external(index, record);
+            }
             let full = self.chunks.get_mut(last);
             capacity = full.len;
             if buffer_len(capacity) < full.buffer.len() {
                 full.reallocate(capacity);
             }
             if self.chunks.len() < PREALLOCATION_CHUNKS_MIN {
-                capacity = HEADER_BYTES + (capacity - HEADER_BYTES) / 4;
+                capacity = HEADER_BYTES + (capacity - HEADER_BYTES) / 8;
             }
         }
         self.chunks.push(Chunk { buffer: new_buffer(capacity), len: HEADER_BYTES });
@@ -125,33 +140,31 @@ impl Records {
 
     /// Replaces all but the first `prefix_len` bytes of record `index`.
     pub fn replace_tail(&mut self, index: usize, prefix_len: usize, tail: &Encoded<'_>) {
-        let index_in_chunk = index % CHUNK_RECORDS;
-        let chunk = self.chunks.get_mut(index / CHUNK_RECORDS);
+        let (number, index_in_chunk) = (index / CHUNK_RECORDS, index % CHUNK_RECORDS);
         let size = prefix_len + tail.len();
-        if size <= INLINE_BYTES_MAX
-            && let RecordLocation::Inline(old) = chunk.get(index_in_chunk)
+        if let RecordLocation::Inline(old) = self.chunks.get(number).get(index_in_chunk)
+            && self.belongs_inline(index, old.len(), size)
         {
             self.inline_bytes = self.inline_bytes + size - old.len();
-            tail.write(&mut chunk.resize(index_in_chunk, size)[prefix_len..]);
+            tail.write(&mut self.chunks.get_mut(number).resize(index_in_chunk, size)[prefix_len..]);
         } else {
             let mut record = Vec::with_capacity(size);
             record.extend_from_slice(&self.get(index)[..prefix_len]);
             tail.append(&mut record);
-            self.vacate(index);
-            self.fill(index, record);
+            self.store(index, OwnedRecord::Copied(record));
         }
     }
 
     /// Removes record `index` and replaces it with the last one.
     pub fn swap_remove(&mut self, index: usize) {
         let last = self.len - 1;
-        let record = self.take(last);
+        let moved = (index < last).then(|| self.to_owned_record(last));
+        self.vacate(last);
         self.len = last;
         if last.is_multiple_of(CHUNK_RECORDS) {
             self.chunks.pop();
         }
-        if index < last {
-            self.vacate(index);
+        if let Some(record) = moved {
             self.store(index, record);
         }
     }
@@ -251,46 +264,80 @@ impl Records {
         }
     }
 
-    /// Removes a record and leaves its index vacant.
-    fn take(&mut self, index: usize) -> OwnedRecord {
-        let (chunk, index_in_chunk) =
-            (self.chunks.get_mut(index / CHUNK_RECORDS), index % CHUNK_RECORDS);
-        match chunk.get(index_in_chunk) {
-            RecordLocation::Inline(range) => {
-                let record = chunk.buffer[range].to_vec();
-                self.inline_bytes -= record.len();
-                chunk.resize(index_in_chunk, 0);
-                OwnedRecord::Inline(record)
-            }
+    /// Whether a record of `size` bytes goes into the chunk, in which `index` now takes `old_size`.
+    #[inline]
+    fn belongs_inline(&self, index: usize, old_size: usize, size: usize) -> bool {
+        size < SPILLED_BYTES_MIN
+            || size <= INLINE_BYTES_MAX && !self.is_cheaper_to_spill(index, old_size, size)
+    }
+
+    /// Whether the chunk would have to grow, and by more than its external records would take. Assumes
+    /// that those and its future records have the same size as this one.
+    fn is_cheaper_to_spill(&self, index: usize, old_size: usize, size: usize) -> bool {
+        let (number, index_in_chunk) = (index / CHUNK_RECORDS, index % CHUNK_RECORDS);
+        let Chunk { buffer, len } = self.chunks.get(number);
+        let others_len = len - old_size;
+        let used = (self.len - number * CHUNK_RECORDS).min(CHUNK_RECORDS);
+        let unplaced = 1 + CHUNK_RECORDS - used;
+        if others_len + size <= buffer.len() || others_len + unplaced * NUMBER_BYTES > buffer.len()
+        {
+            return false;
+        }
+        let others = (0..used).filter(|other| *other != index_in_chunk);
+        let external = others.filter(|other| is_external(buffer, *other)).count();
+        spilled_bytes(external + unplaced, size) < buffer_len(others_len + size) - buffer.len()
+    }
+
+    fn to_owned_record(&self, index: usize) -> OwnedRecord {
+        let chunk = self.chunks.get(index / CHUNK_RECORDS);
+        match chunk.get(index % CHUNK_RECORDS) {
+            RecordLocation::Inline(range) => OwnedRecord::Copied(chunk.buffer[range].to_vec()),
             RecordLocation::External(number) => {
-                chunk.resize(index_in_chunk, 0);
-                let external = self.external_mut();
-                let record = external.take(number);
-                if external.is_empty() {
-                    self.external = None;
-                }
-                OwnedRecord::External(record)
+                OwnedRecord::Shared(self.external().get(number).clone())
             }
         }
     }
 
-    /// Stores a record at a vacant index.
-    fn store(&mut self, index: usize, record: OwnedRecord) {
-        let (number, index_in_chunk) = (index / CHUNK_RECORDS, index % CHUNK_RECORDS);
-        match record {
-            OwnedRecord::Inline(record) => {
-                self.inline_bytes += record.len();
-                let chunk = self.chunks.get_mut(number);
-                chunk.resize(index_in_chunk, record.len()).copy_from_slice(&record);
+    /// Frees record `index`, except for its bytes in the chunk, which the caller must resize. Returns
+    /// their number.
+    fn release(&mut self, index: usize) -> usize {
+        match self.chunks.get(index / CHUNK_RECORDS).get(index % CHUNK_RECORDS) {
+            RecordLocation::Inline(range) => {
+                self.inline_bytes -= range.len();
+                range.len()
             }
-            OwnedRecord::External(record) => {
-                let number_bytes = self.external_mut().add(record).to_le_bytes();
-                let chunk = self.chunks.get_mut(number);
-                chunk.resize(index_in_chunk, number_bytes.len()).copy_from_slice(&number_bytes);
-                let end = end_offset(&chunk.buffer, index_in_chunk) as u16;
-                set_end(chunk.buffer_mut(), index_in_chunk, end | EXTERNAL_FLAG);
+            RecordLocation::External(number) => {
+                let external = self.external_mut();
+                external.remove(number);
+                if external.is_empty() {
+                    self.external = None;
+                }
+                NUMBER_BYTES
             }
         }
+    }
+
+    /// Replaces record `index`. Its neighbors move only if it changes its size in the chunk.
+    fn store(&mut self, index: usize, record: OwnedRecord) {
+        let (number, index_in_chunk) = (index / CHUNK_RECORDS, index % CHUNK_RECORDS);
+        let old_size = self.release(index);
+        let bytes = record.bytes();
+        if self.belongs_inline(index, old_size, bytes.len()) {
+            self.inline_bytes += bytes.len();
+            self.chunks.get_mut(number).resize(index_in_chunk, bytes.len()).copy_from_slice(bytes);
+        } else {
+            self.store_external(index, record);
+        }
+    }
+
+    /// Stores a record outside its chunk, at an index that was released.
+    fn store_external(&mut self, index: usize, record: OwnedRecord) {
+        let number_bytes = self.external_mut().add(record.into_shared()).to_le_bytes();
+        let (chunk, index_in_chunk) =
+            (self.chunks.get_mut(index / CHUNK_RECORDS), index % CHUNK_RECORDS);
+        chunk.resize(index_in_chunk, NUMBER_BYTES).copy_from_slice(&number_bytes);
+        let end = end_offset(&chunk.buffer, index_in_chunk) as u16;
+        set_end(chunk.buffer_mut(), index_in_chunk, end | EXTERNAL_FLAG);
     }
 
     fn external(&self) -> &ExternalRecords {
@@ -302,20 +349,24 @@ impl Records {
     }
 }
 
-/// A record that is not stored in a chunk at the moment.
+/// A record on its way to an index. One that stays external is not copied.
 enum OwnedRecord {
-    /// Short enough to be stored inline.
-    Inline(Vec<u8>),
-    /// Separately allocated.
-    External(Arc<[u8]>),
+    Copied(Vec<u8>),
+    Shared(Arc<[u8]>),
 }
 
 impl OwnedRecord {
-    fn new(record: Vec<u8>) -> OwnedRecord {
-        if record.len() <= INLINE_BYTES_MAX {
-            OwnedRecord::Inline(record)
-        } else {
-            OwnedRecord::External(record.into())
+    fn bytes(&self) -> &[u8] {
+        match self {
+            OwnedRecord::Copied(record) => record,
+            OwnedRecord::Shared(record) => record,
+        }
+    }
+
+    fn into_shared(self) -> Arc<[u8]> {
+        match self {
+            OwnedRecord::Copied(record) => record.into(),
+            OwnedRecord::Shared(record) => record,
         }
     }
 }
@@ -358,6 +409,11 @@ fn end_offset(buffer: &[u8], index_in_chunk: usize) -> usize {
     usize::from(flagged_end_offset(buffer, index_in_chunk) & !EXTERNAL_FLAG)
 }
 
+#[inline]
+fn is_external(buffer: &[u8], index_in_chunk: usize) -> bool {
+    flagged_end_offset(buffer, index_in_chunk) & EXTERNAL_FLAG != 0
+}
+
 fn set_end(buffer: &mut [u8], index_in_chunk: usize, end: u16) {
     buffer[2 * index_in_chunk..][..2].copy_from_slice(&end.to_le_bytes());
 }
@@ -372,7 +428,7 @@ fn range_of(buffer: &[u8], index_in_chunk: usize) -> Range<usize> {
 #[inline]
 fn locate(buffer: &[u8], index_in_chunk: usize) -> RecordLocation {
     let range = range_of(buffer, index_in_chunk);
-    if flagged_end_offset(buffer, index_in_chunk) & EXTERNAL_FLAG == 0 {
+    if !is_external(buffer, index_in_chunk) {
         return RecordLocation::Inline(range);
     }
     let number = buffer[range].try_into().expect("an external record's number has four bytes");
@@ -383,6 +439,17 @@ impl Chunk {
     #[inline]
     fn get(&self, index_in_chunk: usize) -> RecordLocation {
         locate(&self.buffer, index_in_chunk)
+    }
+
+    /// Returns the shortest record without which a full chunk fits a smaller size class, if spilling it
+    /// saves memory. This serves records of mixed sizes, for which the final length is hard to predict.
+    fn record_to_spill(&self) -> Option<usize> {
+        let saved_bytes = |size| buffer_len(self.len) - buffer_len(self.len + NUMBER_BYTES - size);
+        let sizes = (0..CHUNK_RECORDS).map(|index| (range_of(&self.buffer, index).len(), index));
+        let worthwhile = sizes.filter(|&(size, _)| {
+            size >= SPILLED_BYTES_MIN && spilled_bytes(1, size) < saved_bytes(size)
+        });
+        worthwhile.min().map(|(_, index_in_chunk)| index_in_chunk)
     }
 
     /// Moves the chunk to a buffer of its own with room for `capacity` bytes.
@@ -450,7 +517,7 @@ struct ExternalRecords {
 }
 
 impl ExternalRecords {
-    fn get(&self, number: u32) -> &[u8] {
+    fn get(&self, number: u32) -> &Arc<[u8]> {
         self.records.get(number as usize).as_ref().expect("a number in use has a record")
     }
 
@@ -464,7 +531,7 @@ impl ExternalRecords {
     }
 
     fn add(&mut self, record: Arc<[u8]>) -> u32 {
-        self.record_bytes += external_bytes(&record);
+        self.record_bytes += external_bytes(record.len());
         if let Some(number) = self.free.pop() {
             *self.records.get_mut(number as usize) = Some(record);
             return number;
@@ -473,12 +540,11 @@ impl ExternalRecords {
         (self.records.len() - 1) as u32
     }
 
-    fn take(&mut self, number: u32) -> Arc<[u8]> {
+    fn remove(&mut self, number: u32) {
         self.free.push(number);
         let record = self.records.get_mut(number as usize).take();
         let record = record.expect("a number in use has a record");
-        self.record_bytes -= external_bytes(&record);
-        record
+        self.record_bytes -= external_bytes(record.len());
     }
 
     fn is_empty(&self) -> bool {
@@ -496,7 +562,93 @@ impl ExternalRecords {
     }
 }
 
-/// The allocation of an external record, including its reference count.
-fn external_bytes(record: &[u8]) -> usize {
-    size_class(size_of::<usize>() + record.len())
+/// The allocation of an external record of `size` bytes, including its reference count.
+fn external_bytes(size: usize) -> usize {
+    size_class(size_of::<usize>() + size)
+}
+
+/// What `count` external records of `size` bytes take, if they are the only ones.
+fn spilled_bytes(count: usize, size: usize) -> usize {
+    size_of::<ExternalRecords>() + count * (size_of::<Option<Arc<[u8]>>>() + external_bytes(size))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rng::Rng;
+
+    fn push(records: &mut Records, record: &[u8]) {
+        records.push(record.len(), |bytes| bytes.copy_from_slice(record));
+    }
+
+    /// The bytes of the chunks and the external records, without estimating.
+    fn allocated_bytes(records: &Records) -> usize {
+        let chunks = records.chunks.iter().map(|chunk| size_of::<usize>() + chunk.buffer.len());
+        let external = records.external.as_ref().map_or(0, |external| external.heap_bytes());
+        chunks.sum::<usize>() + external
+    }
+
+    #[test]
+    fn records_of_any_size_stay_tightly_packed() {
+        const LEN: usize = 8 * CHUNK_RECORDS;
+        let rng = &mut Rng::new(1);
+        let mut overhead_percents = Vec::new();
+        for size in (100..=INLINE_BYTES_MAX).step_by(3) {
+            let (mut records, record) = (Records::default(), alloc::vec![7; size]);
+            (0..LEN).for_each(|_| push(&mut records, &record));
+            for _ in 0..LEN / 4 {
+                records.swap_remove(rng.below(LEN));
+                push(&mut records, &record);
+                let index = rng.below(LEN);
+                records.vacate(index);
+                records.fill(index, record.clone());
+            }
+            overhead_percents.push(100 * allocated_bytes(&records) / (LEN * size) - 100);
+        }
+        let mean = overhead_percents.iter().sum::<usize>() / overhead_percents.len();
+        assert!(mean <= 5, "{overhead_percents:?}");
+    }
+
+    #[test]
+    fn records_and_their_clones_match_a_vector() {
+        let rng = &mut Rng::new(2);
+        for sizes in [1..40, 80..84, 500..520, 1..2 * INLINE_BYTES_MAX] {
+            let (mut records, mut model) = (Records::default(), Vec::<Vec<u8>>::new());
+            let mut clone = (records.clone(), model.clone());
+            for step in 0..6000 {
+                let record = alloc::vec![step as u8; sizes.start + rng.below(sizes.len())];
+                let index = rng.below(model.len().max(1));
+                let pushes_in_ten = [5, 1][step / 1000 % 2];
+                if model.is_empty() || rng.below(10) < pushes_in_ten {
+                    push(&mut records, &record);
+                    model.push(record);
+                    continue;
+                }
+                match rng.below(3) {
+                    0 => {
+                        records.swap_remove(index);
+                        model.swap_remove(index);
+                    }
+                    1 => {
+                        records.vacate(index);
+                        records.fill(index, record.clone());
+                        model[index] = record;
+                    }
+                    _ => {
+                        let tail = Encoded::from_bytes(&record);
+                        records.replace_tail(index, 1, &tail);
+                        model[index].truncate(1);
+                        tail.append(&mut model[index]);
+                    }
+                }
+                if step % 50 == 0 {
+                    assert!(records.iter().eq(&model) && clone.0.iter().eq(&clone.1));
+                    assert!(records.byte_len() >= model.iter().map(Vec::len).sum());
+                    clone = (records.clone(), model.clone());
+                }
+            }
+            (0..model.len()).for_each(|_| records.swap_remove(0));
+            assert_eq!((records.byte_len(), allocated_bytes(&records)), (0, 0));
+        }
+    }
 }
