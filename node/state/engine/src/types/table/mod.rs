@@ -6,7 +6,7 @@
 //! index     part │ part │ …                                    key hash → number of the entry
 //! ```
 //!
-//! An entry costs its packed elements, about 3 bytes in its chunk, and 6 to 12 bytes in the index,
+//! An entry costs its packed elements, about 3 bytes in its chunk, and 4 to 14 bytes in the index,
 //! which stores no hashes. Entries are in insertion order, and a removed entry is replaced by the
 //! last one. The order depends only on the history, not on capacities or hashes.
 //!
@@ -37,7 +37,7 @@ impl<const WIDTH: usize> Table<WIDTH> {
     /// An empty table that hashes its keys under `seed`.
     pub fn new(seed: [u8; 16]) -> Self {
         let hasher = Hasher::new(seed);
-        Table { hasher, index: Index::default(), records: Records::default() }
+        Table { hasher, index: Index::with_capacity(0), records: Records::default() }
     }
 
     /// See [`Records::defragment`].
@@ -104,7 +104,7 @@ impl<const WIDTH: usize> Table<WIDTH> {
             u32::try_from(self.records.len()).expect("a table has fewer than 2^32 entries");
         self.push_unindexed(entry);
         let (hasher, records) = (self.hasher, &self.records);
-        self.index.insert(hash, number, |number| hasher.hash_record(records.get(number as usize)));
+        self.index.insert(hash, number, &|number| hasher.hash_record(records.get(number as usize)));
     }
 
     /// Appends an entry whose key does not exist. Until [`Table::reindex`], it cannot be found or
@@ -124,15 +124,14 @@ impl<const WIDTH: usize> Table<WIDTH> {
     pub fn reindex(&mut self) {
         let (hasher, records) = (self.hasher, &self.records);
         let hash_of = |number: u32| hasher.hash_record(records.get(number as usize));
-        let len = u32::try_from(records.len()).expect("a table has fewer than 2^32 entries");
-        self.index = Index::default();
-        self.index.reserve(records.len());
-        (0..len).for_each(|number| self.index.insert(hash_of(number), number, hash_of));
+        self.index = Index::build(records.len(), records.len(), &hash_of);
     }
 
     /// Preallocates the index of an empty table.
     pub fn reserve(&mut self, entries: usize) {
-        self.index.reserve(entries);
+        if self.len() == 0 {
+            self.index = Index::with_capacity(entries);
+        }
     }
 
     /// Appends an entry. Returns false if its key exists.
@@ -159,7 +158,7 @@ impl<const WIDTH: usize> Table<WIDTH> {
         }
         self.records.swap_remove(number);
         let (hasher, records) = (self.hasher, &self.records);
-        self.index.shrink(|number| hasher.hash_record(records.get(number as usize)));
+        self.index.shrink(&|number| hasher.hash_record(records.get(number as usize)));
     }
 
     pub fn iter(&self) -> impl Iterator<Item = [Element<'_>; WIDTH]> {
