@@ -122,6 +122,11 @@ impl<K: Ord + Clone, V: Clone, S: Summary<V>> CowMap<K, V, S> {
         Some(value)
     }
 
+    /// The summary of all values, in time proportional to the width of a node.
+    pub fn summary(&self) -> Option<S> {
+        self.root.as_deref().map(Node::summary)
+    }
+
     pub fn root(&self) -> Option<Subtree<'_, K, V, S>> {
         self.root.as_deref().map(Subtree)
     }
