@@ -133,8 +133,12 @@ impl Chunk {
     }
 
     pub fn push_back(&mut self, element: &Encoded<'_>) {
+        let size = stored_len(element);
+        if self.end_offset() + size > self.bytes.capacity() {
+            self.narrow_gap(size);
+        }
         let end = self.end_offset();
-        write(element, self.bytes.resize_range(end..end, stored_len(element)));
+        write(element, self.bytes.resize_range(end..end, size));
         self.count += 1;
     }
 
@@ -183,7 +187,7 @@ impl Chunk {
         if range.start == self.start_offset() {
             self.set_start_offset(range.end);
             if self.start_offset() > self.bytes.len() / 2 {
-                self.close_gap();
+                self.resize_gap(0);
             }
         } else {
             self.bytes.resize_range(range, 0);
@@ -254,23 +258,28 @@ impl Chunk {
 
     /// Releases the gap and spare capacity of a chunk that will not grow further.
     pub fn shrink_to_fit(&mut self) {
-        self.close_gap();
+        self.resize_gap(0);
         self.bytes.shrink_to_fit();
     }
 
-    fn close_gap(&mut self) {
-        let gap = 0..self.start_offset();
-        self.bytes.resize_range(gap, 0);
-        self.gap = 0;
+    fn resize_gap(&mut self, size: usize) {
+        self.bytes.resize_range(0..self.start_offset(), size);
+        self.set_start_offset(size);
+    }
+
+    /// Makes room for `size` bytes at the back out of the gap, unless the elements would soon have to
+    /// move again. Part of the gap remains, so that pushes at alternate ends do not move them each time.
+    fn narrow_gap(&mut self, size: usize) {
+        let free = self.bytes.capacity() - self.byte_len();
+        if free >= size + self.byte_len() / 16 {
+            self.resize_gap((free - size) / 4);
+        }
     }
 
     /// Makes the gap wide enough for `size` bytes, and gives it the rest of the size class.
     fn widen_gap(&mut self, size: usize) {
-        let gap = 0..self.start_offset();
         let capacity = size_class(self.byte_len() + size).max(self.bytes.capacity());
-        let new_size = capacity.min(u32::MAX as usize) - self.byte_len();
-        self.bytes.resize_range(gap, new_size);
-        self.set_start_offset(new_size);
+        self.resize_gap(capacity.min(u32::MAX as usize) - self.byte_len());
     }
 }
 

@@ -176,6 +176,18 @@ fn long_list_has_low_memory_overhead() {
 }
 
 #[test]
+fn list_that_grows_at_both_ends_has_little_spare_capacity() {
+    for period in [2, 3, 10, 50] {
+        let mut list = List::default();
+        for n in 0..800 {
+            list.push(if n % period == 0 { End::Back } else { End::Front }, b"elements");
+            let (memory, data) = (list.memory_bytes(), list.byte_len());
+            assert!(memory <= data * 4 / 3 + 8, "{memory} bytes for {data} with period {period}");
+        }
+    }
+}
+
+#[test]
 fn list_that_exceeds_one_buffer_stays_a_quicklist() {
     assert!(ListLimits::Elements(128).allow_listpack(1 << 20, 60));
     assert!(!ListLimits::Elements(128).allow_listpack(4 << 30, 60));
