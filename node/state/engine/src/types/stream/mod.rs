@@ -232,6 +232,7 @@ impl Stream {
                 if is_full {
                     node.shrink_to_fit();
                 } else {
+                    node.reserve_entry(bytes as usize);
                     node.push(master, id, pairs.clone());
                 }
                 is_full
@@ -242,6 +243,7 @@ impl Stream {
             break;
         }
         let mut node = Node::new(pairs.clone().map(|(field, _)| field));
+        node.reserve_entry(bytes as usize);
         node.push(id, id, pairs);
         self.node_bytes += node.heap_bytes();
         self.listpack_bytes += node.listpack_bytes();

@@ -19,6 +19,8 @@
 
 use alloc::vec::Vec;
 
+use quoris_types::size_class;
+
 use super::StreamId;
 use super::varint::{self, unzigzag, zigzag};
 use crate::types::packed::element::{decode_first, size_of_first};
@@ -30,6 +32,11 @@ const SAME_FIELDS: u8 = 2;
 
 /// Size of a listpack's header and terminator, in bytes.
 const LISTPACK_OVERHEAD_BYTES: u64 = 7;
+
+/// About what an entry takes in addition to its fields and values. If it takes more, the buffer may
+/// double.
+const ENTRY_OVERHEAD_BYTES: usize = 16;
+const DOUBLED_BYTES_MAX: usize = 256;
 
 /// Consecutive entries of a stream.
 #[derive(Clone, Debug, Default)]
@@ -79,6 +86,15 @@ impl Node {
     /// Raises the capacity to exactly `bytes`, unless it is higher.
     pub fn grow_to(&mut self, bytes: usize) {
         self.bytes.reserve_exact(bytes.saturating_sub(self.bytes.len()));
+    }
+
+    /// Makes room for an entry whose fields and values have `bytes` bytes. A short node doubles, and a
+    /// longer one grows by size classes.
+    pub fn reserve_entry(&mut self, bytes: usize) {
+        let (len, size) = (self.bytes.len(), bytes + ENTRY_OVERHEAD_BYTES);
+        if len + size > self.bytes.capacity() {
+            self.grow_to(size_class(len + size.max(len.min(DOUBLED_BYTES_MAX))));
+        }
     }
 
     /// Releases the spare capacity of a full node.

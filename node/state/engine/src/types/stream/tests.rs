@@ -289,6 +289,16 @@ fn lag_is_known_unless_entries_were_deleted() {
 }
 
 #[test]
+fn last_node_has_little_spare_capacity() {
+    let (mut stream, entry) = (Stream::default(), fields(&["body", &"x".repeat(300)]));
+    for ms in 1..=12 {
+        push(&mut stream, StreamId::new(ms, 0), &entry, StreamLimits::new(&Settings::default()));
+        let bytes = stream.memory_bytes();
+        assert!(bytes <= 150 + 400 * ms as usize, "{bytes} bytes for {ms} entries");
+    }
+}
+
+#[test]
 fn node_is_smaller_than_listpack() {
     for (entry, max_ratio) in [
         (fields(&["field", "value"]), 0.8),
