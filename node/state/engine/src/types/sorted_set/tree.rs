@@ -208,6 +208,10 @@ impl Inner {
             return None;
         };
         child.count = child.node.count();
+        let width = self.children.len();
+        if width == self.children.capacity() {
+            self.children.reserve_exact(width.min(FANOUT_MAX + 1 - width));
+        }
         self.children.insert(index + 1, Child::new(right));
         if self.children.len() <= FANOUT_MAX {
             return None;
@@ -286,8 +290,7 @@ impl Tree {
     pub fn insert(&mut self, key: &SortKey<'_>, id: MemberId, members: &Members) {
         if let Some(right) = self.root.insert(key, id, members) {
             let left = core::mem::take(&mut self.root);
-            let mut children = Vec::with_capacity(FANOUT_MAX + 1);
-            children.extend([Child::new(left), Child::new(right)]);
+            let children = alloc::vec![Child::new(left), Child::new(right)];
             self.root = Node::Inner(Arc::new(Inner { children }));
         }
     }
