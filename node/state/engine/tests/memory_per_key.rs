@@ -7,9 +7,12 @@ use crate::support::session::Session;
 /// fields of a hash have 8, and the scores of a sorted set are small integers.
 fn request(command: &str, key_number: u8, lengths: &[usize]) -> Vec<String> {
     let mut args = vec![command.to_owned(), format!("{{slot}}:{key_number:09}")];
+    if command == "HSETEX" {
+        args.extend(["EX", "1000", "FIELDS", &lengths.len().to_string()].map(str::to_owned));
+    }
     for (index, len) in lengths.iter().enumerate() {
         match command {
-            "HSET" => args.push(format!("f{index:07}")),
+            "HSET" | "HSETEX" => args.push(format!("f{index:07}")),
             "ZADD" => args.push(index.to_string()),
             _ => {}
         }
@@ -36,7 +39,7 @@ fn small_collections_take_little_more_than_their_elements() {
         ("HSET", &[8; 3], 96),
         ("HSET", &[100, 20, 40, 8, 20, 40], 416),
         ("HSET", &[3072], 3200),
-        ("HSET", &[80; 100], 11_400),
+        ("HSET", &[80; 100], 10_600),
     ];
     for (command, lengths, bytes_max) in cases {
         let mut session = Session::new(1);
@@ -44,5 +47,32 @@ fn small_collections_take_little_more_than_their_elements() {
         retained_bytes(&mut session, &request(command, 0, lengths));
         let bytes = retained_bytes(&mut session, &request(command, 1, lengths));
         assert!(bytes <= bytes_max, "{command} of {lengths:?} takes {bytes} bytes");
+    }
+}
+
+#[test]
+fn indexed_collections_take_little_more_than_their_elements() {
+    let mixed = [8, 20, 8, 80, 40, 8, 500].repeat(143);
+    let cases: [(&str, &[usize], usize); 9] = [
+        ("SADD", &[8; 1000], 21),
+        ("SADD", &[80; 1000], 97),
+        ("SADD", &[500; 100], 527),
+        ("ZADD", &[80; 100], 130),
+        ("ZADD", &[500; 1000], 550),
+        ("HSET", &[500; 100], 550),
+        ("HSET", &[500; 1000], 550),
+        ("HSET", &mixed, 125),
+        ("HSETEX", &[80; 1000], 123),
+    ];
+    for (command, lengths, element_bytes_max) in cases {
+        let mut session = Session::new(1);
+        retained_bytes(&mut session, &request(command, 0, lengths));
+        let request = request(command, 1, lengths);
+        let bytes = retained_bytes(&mut session, &request) as usize;
+        let case = format!("{command} of {} elements from {} bytes", lengths.len(), lengths[0]);
+        assert!(bytes <= element_bytes_max * lengths.len(), "{case} takes {bytes} bytes");
+        let key = session.engine.inspect(0, request[1].as_bytes(), 0).expect("the key exists");
+        let counted = key.memory_bytes;
+        assert!(counted.abs_diff(bytes) < bytes / 12, "{case} counts {counted} of {bytes} bytes");
     }
 }
