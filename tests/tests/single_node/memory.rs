@@ -55,12 +55,12 @@ fn active_defrag_moves_the_elements_of_large_collections() {
         Node::start(&["--active-defrag-ignore-bytes", "1mb", "--enable-debug-command", "yes"]);
     run_script(
         &node,
-        "local long = string.rep('x', 500) for i = 1, 20000 do redis.call('hset', 'h', i, long)
+        "local long = string.rep('x', 700) for i = 1, 20000 do redis.call('hset', 'h', i, long)
          redis.call('sadd', 's', long .. i) redis.call('zadd', 'z', i, long .. i) end",
     );
     run_script(
         &node,
-        "local long = string.rep('x', 500) for i = 1, 20000 do if i % 8 > 0 then
+        "local long = string.rep('x', 700) for i = 1, 20000 do if i % 8 > 0 then
          redis.call('hdel', 'h', i) redis.call('srem', 's', long .. i)
          redis.call('zrem', 'z', long .. i) end end",
     );

@@ -123,7 +123,7 @@ mod tests {
         let key = format!("key:{}", rng.below(8));
         let member = format!("member:{}", rng.below(9000));
         let number = format!("{}", rng.below(3000));
-        let long = [b'x'; 300];
+        let long = [b'x'; 700];
         let args: &[&[u8]] = match rng.below(2000) {
             0..3 => &[b"DEL", key.as_bytes()],
             3 => &[b"SET", key.as_bytes(), b"string"],
