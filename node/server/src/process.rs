@@ -302,6 +302,7 @@ impl Process for SystemProcess {
         // The thread cache returns the most recently freed block, whereas the arena fills its
         // oldest page that has room. A failure only makes defragmentation ineffective.
         let _ = b"thread.tcache.enabled\0".name().write(!is_on);
+        self.sample.take();
     }
 
     fn purge(&self) {
