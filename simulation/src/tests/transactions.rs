@@ -10,7 +10,7 @@ use quoris_topology::Slot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{address_of, call, run_for, run_until, set_bus_latency, start_cluster};
-use crate::client::{connect, connect_to_gateway, query};
+use crate::client::{connect, connect_to_gateway, query, send_pipeline};
 use crate::faults::network::set_isolated;
 use crate::harness::Harness;
 use crate::profile::ClusterSpec;
@@ -41,6 +41,28 @@ fn locks_clear_within_two_seconds_of_losing_the_leader_of_the_home() {
 #[test]
 fn locks_clear_within_two_seconds_of_losing_the_leader_of_another_writer() {
     isolate_at_every_step(|harness, _| leader_of(harness, "b"));
+}
+
+#[test]
+fn pipelined_scripts_share_the_round_trip_for_their_undeclared_keys() {
+    const SCRIPT: &str = "return redis.call('INCR', ARGV[1])";
+    let clock = &SystemClock::simulate();
+    let harness = &mut start_cluster(ClusterSpec { shards: 2, ..ClusterSpec::ONE_SHARD });
+    set_bus_latency(harness, ROUND_TRIP / 2);
+    run_until(harness, clock, Harness::admin_tasks_done);
+    run_for(harness, clock, Duration::from_secs(1));
+    let gateway = leader_of(harness, "b");
+    harness.spawn_admin_task(async move |admin| {
+        let mut client = connect_to_gateway(&admin.address(gateway)).await.unwrap();
+        client.query(&["MSET", "a", "1", "b", "1"]).await.unwrap();
+        let keys: Vec<_> = (0..100).map(|it| format!("{{a}}{it}")).collect();
+        let scripts: Vec<_> = keys.iter().map(|key| vec!["EVAL", SCRIPT, "0", key]).collect();
+        let started_at = Instant::now();
+        let replies = send_pipeline(&mut client, &scripts).await.unwrap();
+        assert_eq!(replies, vec![Reply::Integer(1); keys.len()]);
+        assert!(started_at.elapsed() < 30 * ROUND_TRIP, "{:?}", started_at.elapsed());
+    });
+    run_until(harness, clock, Harness::admin_tasks_done);
 }
 
 /// Unlike a process that exits, an isolated node closes no connection.

@@ -158,6 +158,33 @@ fn a_transaction_of_pops_ends_before_the_first_that_blocks() {
 }
 
 #[test]
+fn a_pop_blocks_on_a_key_of_another_type_that_an_earlier_pop_has_emptied() {
+    let cluster = start(3, 1, &[]);
+    let [mut client, mut producer] = [0, 1].map(|node| connect(&cluster, node));
+    producer.call("RPUSH a 1 2; RPUSH b 1 2; RPUSH c 1");
+    client.send("BLPOP a 0; BLPOP b 0; BLPOP c 0; BZPOPMIN c 0; BLPOP a 0; BLPOP b 0");
+    assert_eq!(client.read(3), "[a 1]; [b 1]; [c 1]");
+    wait_for_field(cluster.nodes[0].address(), "blocked_clients", 1);
+    assert_eq!(producer.call("LLEN a; ZADD c 7 x"), "1; 1");
+    assert_eq!(client.read(3), "[c x 7]; [a 2]; [b 2]");
+}
+
+#[test]
+fn a_run_of_moves_that_blocks_is_not_merged_with_one_that_continues() {
+    let cluster = start(3, 1, &[]);
+    let [mut blocking, mut continuing] = [0, 0].map(|node| connect(&cluster, node));
+    blocking.call("PING");
+    continuing.call("RPUSH {b}jobs x y");
+    let moves = ["BLMOVE {a}empty {b}to LEFT RIGHT 0", "BLMOVE {b}jobs {a}to LEFT RIGHT 0"];
+    cluster.nodes[0].signal("-STOP");
+    blocking.send(&moves.join("; "));
+    continuing.send(&moves.map(|it| format!("MULTI; {it}; EXEC")).join("; "));
+    cluster.nodes[0].signal("-CONT");
+    assert_eq!(continuing.read(6), "OK; QUEUED; [nil]; OK; QUEUED; [x]");
+    assert_eq!(continuing.call("LRANGE {b}jobs 0 -1; LRANGE {a}to 0 -1"), "[y]; [x]");
+}
+
+#[test]
 fn random_pipelines_of_pops_get_the_replies_of_one_node() {
     const KEYS: [&str; 9] = ["a", "b", "c", "{a}2", "{b}2", "{c}2", "{a}3", "{b}3", "{c}3"];
     let (cluster, node) = (start(3, 1, &[]), Node::start_gateway(&["--appendfsync", "no"]));

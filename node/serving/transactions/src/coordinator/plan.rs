@@ -303,7 +303,7 @@ impl Plan {
         Ok(self.has_gateway_commands.then_some(job))
     }
 
-    /// Adds the calls of a [run of pops](Options::is_pop_run), up to the first that would block.
+    /// Adds the calls of a [run of pops](Options::is_pop_run), up to the first that would block or fail.
     fn plan_pops(&mut self, request: &Request) {
         let (mut calls, earlier_count) = (request.calls(), self.answers.len());
         for view in calls.by_ref() {
@@ -501,6 +501,10 @@ impl Plan {
         let found: Vec<_> = asked.map(|key| self.inspected(key)).collect();
         let places: Vec<_> = keys.iter().map(|key| Place::Part(self.shard_of(key))).collect();
         self.has_found_other_type |= options.has_blocked && found.iter().any(|it| is_error(it));
+        // An earlier pop may delete the key that has another type now.
+        if options.is_pop_run && found.iter().any(|it| is_error(it)) {
+            return NOTHING;
+        }
         let only_key = match inspection {
             Inspection::Pop { .. } => {
                 let name = |at: usize| (keys[at].db, args.get(keys[at].index).to_vec());
@@ -526,6 +530,10 @@ impl Plan {
                     (element, _) if is_error(element) && options.has_blocked => NOTHING,
                     (element, _) if is_null(element) => fixed(view, |mut it| it.null()),
                     (error, _) | (_, error) if is_error(error) => Answer::Fixed(error.clone()),
+                    _ if places[0] == places[1] => {
+                        self.buffer(places[0], view).extend_from_slice(view.encoded);
+                        Answer::From(places[0])
+                    }
                     (element, _) => self.transfer(
                         view,
                         places,

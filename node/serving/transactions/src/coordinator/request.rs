@@ -47,7 +47,7 @@ pub struct Options {
     /// Although it is divisible, it takes units that need copies, or moves across shards.
     pub allows_copies: bool,
     /// It is divisible, and its units are blocking pops or moves. Only those before the first that
-    /// finds nothing are executed and answered.
+    /// finds nothing, or another type, are executed and answered.
     pub is_pop_run: bool,
     /// A leader has returned its first unit, because a script needs keys of other slots.
     pub has_undeclared_keys: bool,
@@ -456,7 +456,7 @@ impl Request {
 
     pub(super) fn has_same_calls(&self, other: &Request) -> bool {
         let calls = |it| Request::calls(it).map(|view| (view.call.db, view.encoded));
-        calls(self).eq(calls(other))
+        self.options.is_pop_run == other.options.is_pop_run && calls(self).eq(calls(other))
     }
 
     /// Drops the calls of a [run of pops](Options::is_pop_run) that have not been executed.

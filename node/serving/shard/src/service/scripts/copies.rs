@@ -204,6 +204,7 @@ impl<F: Frontend> Service<F> {
         loop {
             if let Some(result) = fiber.run_slice() {
                 let scouted = host.scout.take().finish();
+                let scouted = scouted.filter(|_| !matches!(result, Err(CopyError::Stopped { .. })));
                 return scouted.map_or(result, |keys| Err(CopyError::NeedsKeys(keys)));
             }
             let Some(mut awaited) = state.awaited.take() else {

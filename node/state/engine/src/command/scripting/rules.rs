@@ -191,7 +191,7 @@ impl SlotRestriction {
     /// `TRYAGAIN` if its colocation rule is being changed. The script may also have been withdrawn.
     pub(super) fn check(&self, cx: &ReadCx<'_>, command: &Command, args: &Args<'_>) -> Result {
         let runs_on_copies = || {
-            self.standalone.is_some()
+            (self.standalone.is_some() || cx.scripting.copies.is_some())
                 && (!command.has_unnamed_keys(args) || reads_all_shards(command, args).is_some())
         };
         let spans_shards = self.spans_shards.get() || cx.scripting.copies.is_some();
