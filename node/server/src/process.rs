@@ -35,7 +35,7 @@ const UNTOUCHED_NODE_BYTES: u64 = 8 << 20;
 
 /// A [`MemorySample`] is reported for this long, unless the node thread has allocated or freed this
 /// much since.
-const SAMPLE_LIFETIME: Duration = Duration::from_millis(100);
+const SAMPLE_LIFETIME: Duration = Duration::from_millis(2);
 const SAMPLE_DRIFT_BYTES: u64 = 128 << 10;
 
 /// A node's view of a Linux process that uses jemalloc.
