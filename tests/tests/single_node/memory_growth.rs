@@ -70,7 +70,7 @@ fn transaction_that_would_convert_too_many_sets_is_aborted() {
     let node = start_with_memory_limit(400, &["--appendfsync", "no"]);
     let members: String = (0..512).map(|n| format!(" {}", i64::MAX - n)).collect();
     pipeline(&node, [format!("SADD template{members}")]);
-    let count = info::<u64>(node.address(), "quoris_available_memory").unwrap() / 11_500;
+    let count = info::<u64>(node.address(), "quoris_available_memory").unwrap() / 9000;
     for start in (0..count).step_by(1000) {
         let copies = (start..count.min(start + 1000)).map(|n| format!("COPY template {n}"));
         assert_eq!(oom_count(&pipeline(&node, copies)), 0);
