@@ -567,7 +567,7 @@ fn external_bytes(size: usize) -> usize {
     size_class(size_of::<usize>() + size)
 }
 
-/// What `count` external records of `size` bytes take, if they are the only ones.
+/// The memory for `count` external records of `size` bytes, including the list that holds them.
 fn spilled_bytes(count: usize, size: usize) -> usize {
     size_of::<ExternalRecords>() + count * (size_of::<Option<Arc<[u8]>>>() + external_bytes(size))
 }

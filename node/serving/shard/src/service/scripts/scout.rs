@@ -64,7 +64,7 @@ impl Scout {
         }
     }
 
-    /// Whether it is worth running further scripts in vain.
+    /// Whether further scripts are likely to reveal more keys.
     pub(super) fn should_continue(&self) -> bool {
         matches!(self, Scout::Active { lead: 0.., .. })
     }

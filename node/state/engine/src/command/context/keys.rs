@@ -39,7 +39,7 @@ impl Lookup for WriteCx<'_> {
 /// The keys among the arguments. They are hashed and prefetched in batches.
 pub(crate) struct Keys<'a> {
     args: Args<'a>,
-    /// Those of the keys that have not been returned.
+    /// The argument indexes of the remaining keys.
     indexes: StepBy<Range<usize>>,
     batch: Option<[Key<'a>; PREFETCH_BATCH]>,
     /// The positions in `batch` that have not been returned.
