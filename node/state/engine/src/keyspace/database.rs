@@ -200,7 +200,8 @@ impl Database {
     /// Prefetches and returns the first entry that may match `hash`, without comparing keys. Only
     /// the bucket is read, and the CPU can overlap several such reads. A *part* is one of the
     /// subtables into which a large slot is split.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "it runs for every key")]
     pub fn prefetch_entry(&self, slot: Slot, hash: u64) -> Option<&Entry> {
         let entry = self.slots.get(slot.index())?.part_for_hash(hash).find(hash, |_| true)?;
         entry.prefetch_for_lookup();

@@ -155,7 +155,8 @@ impl<'e> ReadCx<'e> {
     }
 
     /// Looks up an unexpired key, and updates the hit statistics and LRU/LFU metadata.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "it runs for every read")]
     pub fn entry(&self, key: &Key<'_>) -> Option<&'e Entry> {
         let Some(entry) = self.peek(key) else {
             self.lookups.misses.set(self.lookups.misses.get() + 1);
@@ -202,7 +203,8 @@ impl<'e> ReadCx<'e> {
     }
 
     /// Returns the string at `key`.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "it runs for every read")]
     pub fn string(&self, key: &Key<'_>) -> Result<Option<StringRef<'e>>> {
         match self.value(key) {
             None => Ok(None),
