@@ -126,8 +126,8 @@ operator: tools ## Run random cluster-cli operations and faults on real processe
 	    $(CARGO) test --workspace --locked --test integration -- operator::cluster_recovers --nocapture
 
 bench: tools ## Benchmark against Redis and Valkey; BENCH='throughput --quick' runs a subset
-	$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli
-	QUORIS_BIN_DIR=target/release $(CARGO) bench --profile quick --locked -p quoris-tests --bench compare -- $(BENCH)
+	$(if $(QUORIS_BIN_DIR),,deploy/optimize.sh)
+	QUORIS_BIN_DIR=$(or $(QUORIS_BIN_DIR),target/pgo/bin) $(CARGO) bench --profile quick --locked -p quoris-tests --bench compare -- $(BENCH)
 
 instructions: tools ## Check the instructions per request against their budgets (requires valgrind); BUILD=debug
 	$(if $(filter debug,$(BUILD)),$(BUILD_PROGRAMS) --quiet,$(CARGO) build --release --locked -p quoris-server -p quoris-cluster-cli)

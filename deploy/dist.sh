@@ -54,12 +54,8 @@ done
 .ci/tools deny
 
 architecture=$(uname -m)
-bin_dir=${QUORIS_BIN_DIR:-target/release}
-if [ -z "${QUORIS_BIN_DIR:-}" ]; then
-    # jemalloc aborts if the kernel's pages are larger than it was built for. aarch64 kernels use up to 64 KiB.
-    if [ "$architecture" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi
-    cargo build --release --locked -p quoris-server -p quoris-cluster-cli
-fi
+bin_dir=${QUORIS_BIN_DIR:-target/pgo/bin}
+[ -n "${QUORIS_BIN_DIR:-}" ] || deploy/optimize.sh
 
 version=$("$bin_dir/quoris-node" --version | cut -d ' ' -f 2)
 name=quoris-$version-linux-$architecture

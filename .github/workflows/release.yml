@@ -22,7 +22,7 @@ jobs:
           - runner: ubuntu-24.04-arm
             artifacts: archive deb image
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 180
     container:
       # Keep in sync with `rust-version` in Cargo.toml. The distribution sets the oldest supported glibc.
       image: rust:1.95-bookworm
