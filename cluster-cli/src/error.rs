@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 
+use quoris_diagnostics::leadership::{Failure, OperationError};
 use quoris_diagnostics::{MalformedReply, status::ReportError};
 use quoris_types::ReplyCode;
 
@@ -91,6 +92,21 @@ impl CliError {
 impl From<MalformedReply> for CliError {
     fn from(reply: MalformedReply) -> Self {
         Self::aborted(reply)
+    }
+}
+
+impl From<Failure> for CliError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Rejected(message) => Self::aborted(message),
+            Failure::Unfinished(message) => Self::unfinished(message),
+        }
+    }
+}
+
+impl OperationError for CliError {
+    fn reply(&self) -> &str {
+        &self.reply
     }
 }
 

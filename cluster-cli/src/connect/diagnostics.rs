@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use quoris_diagnostics::COMMANDS;
 pub use quoris_diagnostics::status::*;
+use quoris_diagnostics::{COMMANDS, leadership::Nodes};
+use quoris_resp::Reply;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::{
@@ -15,6 +16,7 @@ use crate::{
     endpoint::Endpoint,
     error::{CliError, CliResult},
     findings::{diagnose, worst_severity},
+    terminal::Progress,
     view::Member,
 };
 
@@ -68,6 +70,28 @@ pub async fn query_report(node: &mut Connection, address: &Address) -> CliResult
     }
     replies.push(node.call_raw(health).await?);
     NodeReport::parse(&replies, address, node.is_tls(), requested_at).map_err(CliError::aborted)
+}
+
+/// Gives the leadership operations a new connection for each request.
+pub struct ConnectedNodes<'a> {
+    pub connector: &'a Connector,
+    pub progress: Progress,
+}
+
+impl Nodes for ConnectedNodes<'_> {
+    type Error = CliError;
+
+    async fn call(&self, node: &Endpoint, command: &[&str], timeout: Duration) -> CliResult<Reply> {
+        Connection::open(node, self.connector).await?.call_with_timeout(command, timeout).await
+    }
+
+    async fn report(&self, node: &Endpoint) -> CliResult<NodeReport> {
+        fetch_report(node, self.connector).await
+    }
+
+    fn show_step(&mut self, text: String) {
+        self.progress.step(text);
+    }
 }
 
 /// Returns a node's clock in Unix milliseconds. The local clock may differ from the cluster's.

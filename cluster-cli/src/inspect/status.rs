@@ -1,6 +1,7 @@
 //! `cluster-cli status`: prints a summary of the cluster, a table of its nodes and the slot map.
 
-use quoris_diagnostics::json::{health_label, status_json, total_keys};
+use quoris_diagnostics::json::{StatusDocument, health_label, total_keys};
+use serde_json::json;
 
 use crate::{
     args::InspectArgs,
@@ -26,7 +27,7 @@ pub async fn run(args: &InspectArgs, connector: &Connector) -> CliResult {
     let mut jobs = list_jobs_or_empty(&args.node, connector).await;
     jobs.retain(|job| !job.has_ended());
     if args.output.json {
-        print_line(status_json(&status, &jobs));
+        print_line(json!(StatusDocument::new(&status, jobs)));
     } else {
         print_text(format_status(&status, &jobs));
     }

@@ -12,13 +12,13 @@ use quoris_tests::{http, wait};
 use serde_json::{Value, json};
 
 /// Starts a node and returns it with its admin port.
-fn start_node() -> (Node, u16) {
+pub(super) fn start_node() -> (Node, u16) {
     let admin_port = free_port();
     (Node::start(&["--admin-port", &admin_port.to_string()]), admin_port)
 }
 
 /// Logs in and returns the session header line.
-fn login(admin_port: u16, credentials: &Value) -> String {
+pub(super) fn login(admin_port: u16, credentials: &Value) -> String {
     let (status, response) = http::post_api(admin_port, "login", "", credentials);
     assert_eq!(status, 200, "{response}");
     format!("Quoris-Session: {}\r\n", response["session"].as_str().expect("there is a session"))
@@ -128,28 +128,58 @@ fn api_connects_only_to_cluster_members() {
 }
 
 #[test]
-fn connection_state_is_used_or_refused() {
+fn connection_state_is_refused() {
     let (node, admin_port) = start_node();
     let session = login(admin_port, &json!({}));
-    let run = |lines: &str| {
+    let run = |db: u16, lines: &str| {
         let commands: Vec<Vec<_>> = lines.split("; ").map(|it| it.split(' ').collect()).collect();
-        http::post_api(admin_port, "run", &session, &json!({"commands": commands})).0
+        http::post_api(admin_port, "run", &session, &json!({"db": db, "commands": commands})).0
     };
-    assert_eq!(run("SET key value"), 200);
-    for lines in [
-        "SELECT 1",
-        "multi",
-        "MULTI; DEL key",
-        "MULTI; SELECT 1; EXEC",
-        "WATCH key",
-        "CLIENT TRACKING on",
-    ] {
-        assert_eq!(run(lines), 400, "{lines}");
+    assert_eq!(run(0, "SET key value"), 200);
+    for line in ["SELECT 1", "multi", "WATCH key", "CLIENT TRACKING on", "MONITOR", "AUTH a b"] {
+        assert_eq!(run(0, &format!("DEL key; {line}")), 400, "{line}");
     }
-    for lines in ["SELECT 1; FLUSHDB", "SELECT 99; FLUSHDB", "MULTI now; DEL key; DISCARD"] {
-        assert_eq!(run(lines), 200, "{lines}");
-    }
+    assert_eq!(run(1, "FLUSHDB"), 200);
+    assert_eq!(run(99, "FLUSHDB"), 409);
     assert_eq!(query_text(node.address(), "GET key"), "value");
+}
+
+#[test]
+fn commands_cover_all_shards_without_a_standalone_port() {
+    let (local, admin_port) = start_node();
+    let cluster = Cluster::bootstrap(2, vec![local, Node::start(&[])]);
+    assert_ne!(cluster.leader_of("a"), cluster.leader_of("b"));
+    let commands = json!([
+        ["MSET", "a", "1", "b", "2"],
+        ["MGET", "a", "b"],
+        ["DBSIZE"],
+        ["CONFIG", "SET", "slowlog-max-len", "7"]
+    ]);
+    let session = login(admin_port, &json!({}));
+    let response = run_commands(admin_port, &session, &json!({"commands": commands}));
+    let ok = json!({"status": "OK"});
+    assert_eq!(response[0]["replies"], json!([ok, ["1", "2"], 2, ok]));
+    for address in cluster.addresses() {
+        wait::until("the node has the setting", || {
+            query_text(address, "CONFIG GET slowlog-max-len").contains('7').then_some(())
+        });
+    }
+}
+
+#[test]
+fn status_names_a_missing_permission() {
+    let (node, admin_port) = start_node();
+    let rules = "on >secret +info +cluster|myid +cluster|shards +cluster|info";
+    assert_eq!(query_text(node.address(), &format!("ACL SETUSER ann {rules}")), "OK");
+    let session = login(admin_port, &json!({"user": "ann", "password": "secret"}));
+    let denied =
+        |command| format!("NOPERM User ann has no permissions to run the '{command}' command");
+    let response = http::post_api(admin_port, "status", &session, &json!({}));
+    assert_eq!(response, (403, json!({"error": denied("cluster|health")})));
+
+    assert_eq!(query_text(node.address(), "ACL SETUSER ann +cluster|health"), "OK");
+    let (_, status) = http::post_api(admin_port, "status", &session, &json!({}));
+    assert_eq!(status["jobs_error"], denied("cluster|migration"), "{status}");
 }
 
 #[test]

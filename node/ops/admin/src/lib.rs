@@ -19,14 +19,11 @@
 
 mod api;
 mod assets;
-mod connection_state;
 mod connections;
 mod csrf;
 mod exposition;
-mod json;
 mod memory;
 mod node_registry;
-mod resp_client;
 mod server;
 pub mod telemetry;
 

@@ -49,6 +49,11 @@ impl Reservation {
         Ok(())
     }
 
+    /// Starts another reservation within the same budget.
+    pub(crate) fn sibling(&self) -> Arc<Self> {
+        Usage(Arc::clone(&self.total)).reservation(self.budget_bytes)
+    }
+
     /// Reserves only `body` from now on, until that has been sent.
     pub(crate) fn into_body(self: Arc<Self>, body: Vec<u8>) -> Bytes {
         self.resize(body.capacity());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quoris_commands::Server;
 use quoris_commands::admin::{DiskHealth, Member, Peers, Sample, Unfit};
 use quoris_diagnostics::health::{Exclusions, NotReady, readiness};
-use quoris_gateway::{AdminTls, RelayedPeer};
+use quoris_gateway::{AdminTls, ListenerKind, RelayedPeer};
 use serde_json::{Value, json};
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -254,10 +254,16 @@ impl NodeRegistry {
 
     /// Opens an in-memory connection to a local node on behalf of a client at `peer`. Returns
     /// `None` if the node is not running or its queue is full.
-    pub(crate) fn connect(&self, id: &str, peer: RelayedPeer) -> Option<DuplexStream> {
+    pub(crate) fn connect(
+        &self,
+        id: &str,
+        peer: RelayedPeer,
+        kind: ListenerKind,
+    ) -> Option<DuplexStream> {
         let node = self.nodes().values().flatten().find(|node| node.id == id).cloned()?;
         let (client_end, stream) = duplex(STREAM_BYTES);
-        let serve: NodeQuery = Box::new(move |server| server.gateway.serve_in_memory(stream, peer));
+        let serve: NodeQuery =
+            Box::new(move |server| server.gateway.serve_in_memory(stream, peer, kind));
         node.queries.try_send(serve).ok().map(|()| client_end)
     }
 

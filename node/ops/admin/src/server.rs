@@ -27,7 +27,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::api::{Api, ApiResponse, Caller, TokenSource, error_response};
+use crate::api::{Api, ApiError, ApiRequest, ApiResult, Caller, TokenSource};
 use crate::connections::{Connection, Connections};
 use crate::node_registry::{Denied, NodeRegistry, NodeStatus, Requester};
 use crate::{assets, csrf, exposition};
@@ -49,7 +49,7 @@ type HttpResponse = Response<Full<Bytes>>;
 /// State shared by all request handlers.
 struct AppState {
     registry: NodeRegistry,
-    api: Arc<Api>,
+    api: Api,
     connections: Arc<Connections>,
     /// The certificate for when no node is running. `None` for plain HTTP.
     initial_tls: Option<AdminTls>,
@@ -89,7 +89,7 @@ pub fn serve(
     let outbound = (fd_limit / 3).max(1);
     let state = Arc::new(AppState {
         registry: registry.clone(),
-        api: Arc::new(Api::new(registry.clone(), token_source, outbound)),
+        api: Api::new(registry.clone(), token_source, outbound),
         connections: Connections::new(fd_limit.saturating_sub(outbound)),
         initial_tls,
     });
@@ -97,7 +97,7 @@ pub fn serve(
         runtime.spawn(accept_loop(listener, Arc::clone(&state)));
     }
     let thread = std::thread::Builder::new().name("admin".to_owned());
-    thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+    thread.spawn(move || runtime.block_on(state.api.expire_sessions()))?;
     bound
 }
 
@@ -173,15 +173,15 @@ async fn route_request(
     let hung_disks = state.registry.hung_disks();
     match request.uri().path() {
         path if path.starts_with("/api/") && request.method() == Method::POST => {
-            let (status, json) = match state.api.admit(peer).await {
-                Ok(caller) => {
-                    let (status, json) =
-                        handle_api_request(request, &caller, connection, &state.api).await;
-                    (status, caller.reservation.into_body(json))
-                }
-                Err((status, json)) => (status, json.into()),
+            let result = async {
+                let caller = state.api.admit(peer).await?;
+                let json = handle_api_request(request, &caller, connection, &state.api).await?;
+                Ok::<_, ApiError>(caller.reservation.into_body(json))
             };
-            build_response(status, "application/json", json)
+            match result.await {
+                Ok(json) => build_response(StatusCode::OK, "application/json", json),
+                Err(error) => build_response(error.status, "application/json", error.to_json()),
+            }
         }
         _ if !is_get => text_response(StatusCode::METHOD_NOT_ALLOWED, "method not allowed\n"),
         _ if csrf::is_cross_origin(request.headers()) => {
@@ -207,43 +207,30 @@ async fn handle_api_request(
     request: Request<Incoming>,
     caller: &Caller,
     connection: &Connection,
-    api: &Arc<Api>,
-) -> ApiResponse {
+    api: &Api,
+) -> ApiResult {
     if csrf::may_be_cross_site(request.headers()) {
-        return error_response(StatusCode::FORBIDDEN, "cross-site requests are not allowed");
+        return Err(ApiError::new(StatusCode::FORBIDDEN, "cross-site requests are not allowed"));
     }
     let (head, body) = request.into_parts();
-    let session = head.headers.get(csrf::SESSION_HEADER).and_then(|value| value.to_str().ok());
-    let session = session.unwrap_or_default();
-    let (host, user) = (csrf::dns_name(&head.headers), api.user_of(session));
+    let token = head.headers.get(csrf::SESSION_HEADER).and_then(|value| value.to_str().ok());
+    let token = token.unwrap_or_default();
+    let host = csrf::dns_name(&head.headers);
     let mut body_bytes_max = LOGIN_BYTES_MAX;
-    if let Some(user) = user {
-        if let Err(response) = api.check_host(host, &user).await {
-            return response;
-        }
+    if let Some(user) = api.user_of(token) {
+        api.check_host(host, &user).await?;
         connection.mark_authenticated().await;
         body_bytes_max = BODY_BYTES_MAX;
     }
     let announced_bytes = body.size_hint().exact().map_or(usize::MAX, |bytes| bytes as usize);
-    if let Err(error) = caller.reservation.grow(2 * announced_bytes.min(body_bytes_max)) {
-        return error_response(StatusCode::SERVICE_UNAVAILABLE, &error.to_string());
-    }
+    caller.reservation.grow(2 * announced_bytes.min(body_bytes_max))?;
     let body = timeout(BODY_TIMEOUT, Limited::new(body, body_bytes_max).collect()).await;
     let Ok(Ok(body)) = body else {
-        return error_response(
-            StatusCode::BAD_REQUEST,
-            "the request body is too large or incomplete",
-        );
+        let text = "the request body is too large or incomplete";
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, text));
     };
     let body = body.to_bytes();
-    match head.uri.path() {
-        "/api/login" => api.login(&body, caller, host).await,
-        "/api/logout" => api.logout(session),
-        "/api/run" => api.run(session, &body, caller).await,
-        "/api/status" => api.cluster_status(session, caller).await,
-        "/api/directives" => api.directives(session),
-        _ => error_response(StatusCode::NOT_FOUND, "not found"),
-    }
+    api.handle(&ApiRequest { path: head.uri.path(), token, host, body: &body }, caller).await
 }
 
 async fn handle_metrics(registry: &NodeRegistry, requester: &Requester) -> HttpResponse {

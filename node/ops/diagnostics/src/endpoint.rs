@@ -95,6 +95,16 @@ impl Endpoint {
         }
     }
 
+    /// The ID of the node that must answer, unless any node of a cluster may.
+    pub fn node_id(&self) -> Option<&str> {
+        match &self.expected {
+            ExpectedIdentity::Cluster(_) => None,
+            ExpectedIdentity::Member(Identity { node, .. }) | ExpectedIdentity::Node(node) => {
+                Some(node)
+            }
+        }
+    }
+
     /// Where to connect.
     pub fn address(&self) -> &Address {
         &self.address

@@ -14,13 +14,16 @@ pub const STATUS_COMMAND: [&str; 4] = ["CLUSTER", "MIGRATION", "STATUS", "ALL"];
 
 /// An active or finished slot migration.
 #[derive(Clone, Debug, PartialEq, Serialize)]
+#[cfg_attr(feature = "typescript", derive(ts_rs::TS))]
 pub struct MigrationJob {
     pub id: String,
+    #[cfg_attr(feature = "typescript", ts(as = "Vec<(u16, u16)>"))]
     pub slots: Vec<SlotRange>,
     /// The source shard's ID.
     pub source: String,
     /// The target shard's ID.
     pub dest: String,
+    #[cfg_attr(feature = "typescript", ts(as = "String"))]
     pub state: JobState,
     /// Starts at 1 and increases each time the transfer restarts.
     pub attempt: u64,

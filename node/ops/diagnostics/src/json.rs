@@ -1,13 +1,14 @@
 //! The JSON form of a [`ClusterStatus`], for scripts and the dashboard.
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{
-    findings::{Severity, diagnose, worst_severity},
+    address::Address,
+    findings::{Finding, Severity, diagnose, worst_severity},
     health::{GroupStatus, local_fault},
     job::MigrationJob,
     status::{ClusterStatus, MemberStatus, info_number},
-    view::{Role, Shard},
+    view::{Role, Shard, SlotRange},
 };
 
 /// Sums the key counts of the shard leaders. Followers hold copies of the same keys.
@@ -44,53 +45,108 @@ pub fn health_label(node_status: &MemberStatus, status: &ClusterStatus) -> &'sta
     }
 }
 
-/// Builds the JSON document with all shards, nodes, migration jobs and findings.
-pub fn status_json(status: &ClusterStatus, jobs: &[MigrationJob]) -> Value {
-    let findings = diagnose(status);
-    let shards: Vec<Value> =
-        status.view.shards.iter().map(|shard| shard_json(shard, status)).collect();
-    json!({
-        "state": worst_severity(&findings).map_or("ok", Severity::name),
-        "epoch": status.epoch(),
-        "cluster_version": status.cluster_version(),
-        "pending_cluster_version": status.pending_version(),
-        "keys": total_keys(status),
-        "shards": shards,
-        "jobs": jobs,
-        "findings": findings,
-    })
+/// All shards, nodes, migration jobs and findings.
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "typescript", derive(ts_rs::TS))]
+pub struct StatusDocument {
+    #[cfg_attr(feature = "typescript", ts(type = "'ok' | Severity"))]
+    state: &'static str,
+    epoch: u64,
+    cluster_version: Option<u32>,
+    pending_cluster_version: Option<u32>,
+    /// The keys of the leaders that have responded.
+    keys: u64,
+    shards: Vec<ShardDocument>,
+    jobs: Vec<MigrationJob>,
+    findings: Vec<Finding>,
 }
 
-fn shard_json(shard: &Shard, status: &ClusterStatus) -> Value {
-    let node = |node_status: &MemberStatus| {
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "typescript", derive(ts_rs::TS))]
+pub struct ShardDocument {
+    id: String,
+    #[cfg_attr(feature = "typescript", ts(as = "Vec<(u16, u16)>"))]
+    slots: Vec<SlotRange>,
+    slot_count: usize,
+    nodes: Vec<NodeDocument>,
+}
+
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "typescript", derive(ts_rs::TS))]
+pub struct NodeDocument {
+    id: String,
+    #[cfg_attr(feature = "typescript", ts(as = "String"))]
+    address: Address,
+    role: Role,
+    reachable: bool,
+    error: Option<String>,
+    version: Option<String>,
+    keys: Option<u64>,
+    memory_bytes: Option<u64>,
+    zone: String,
+    health: &'static str,
+    lag_entries: Option<u64>,
+}
+
+impl StatusDocument {
+    pub fn new(status: &ClusterStatus, jobs: Vec<MigrationJob>) -> Self {
+        let findings = diagnose(status);
+        let shards = status.view.shards.iter().map(|shard| ShardDocument::new(shard, status));
+        Self {
+            state: worst_severity(&findings).map_or("ok", Severity::name),
+            epoch: status.epoch(),
+            cluster_version: status.cluster_version(),
+            pending_cluster_version: status.pending_version(),
+            keys: total_keys(status),
+            shards: shards.collect(),
+            jobs,
+            findings,
+        }
+    }
+}
+
+impl ShardDocument {
+    fn new(shard: &Shard, status: &ClusterStatus) -> Self {
+        let nodes = shard.members.iter().filter_map(|member| status.node(&member.id));
+        Self {
+            id: shard.id.clone(),
+            slots: shard.slots.clone(),
+            slot_count: shard.slot_count(),
+            nodes: nodes.map(|node_status| NodeDocument::new(node_status, status)).collect(),
+        }
+    }
+}
+
+impl NodeDocument {
+    fn new(node_status: &MemberStatus, status: &ClusterStatus) -> Self {
+        let member = &node_status.member;
         let report = node_status.report.as_ref();
-        json!({
-            "id": node_status.member.id,
-            "address": node_status.member.address,
-            "role": node_status.member.role,
-            "reachable": report.is_ok(),
-            "error": report.err().map(ToString::to_string),
-            "version": report.ok().map(|report| &report.version),
-            "keys": report.ok().map(|report| report.key_count),
-            "memory_bytes": report.ok().map(|report| report.memory_bytes),
-            "zone": node_status.member.zone,
-            "health": health_label(node_status, status),
-            "lag_entries": status.lag(&node_status.member),
-        })
-    };
-    let nodes: Vec<Value> =
-        shard.members.iter().filter_map(|member| status.node(&member.id)).map(node).collect();
-    json!({ "id": shard.id, "slots": shard.slots, "slot_count": shard.slot_count(), "nodes": nodes })
+        Self {
+            id: member.id.clone(),
+            address: member.address.clone(),
+            role: member.role,
+            reachable: report.is_ok(),
+            error: report.err().map(ToString::to_string),
+            version: report.ok().map(|report| report.version.clone()),
+            keys: report.ok().map(|report| report.key_count),
+            memory_bytes: report.ok().map(|report| report.memory_bytes),
+            zone: member.zone.clone(),
+            health: health_label(node_status, status),
+            lag_entries: status.lag(member),
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::status::fixture::{healthy_view, status_from_view};
 
     #[test]
     fn json_reflects_cluster_status() {
-        let document = status_json(&status_from_view(healthy_view()), &[]);
+        let document = json!(StatusDocument::new(&status_from_view(healthy_view()), Vec::new()));
         assert_eq!(document["state"], "ok");
         assert_eq!(document["keys"], 3000);
         assert_eq!(document["shards"][1]["slots"], json!([[8192, 16383]]));

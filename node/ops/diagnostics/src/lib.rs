@@ -3,7 +3,8 @@
 //!
 //! The caller sends [`COMMANDS`] to each node and parses the replies into a
 //! [`NodeReport`](status::NodeReport). The reports make up a
-//! [`ClusterStatus`](status::ClusterStatus), which [`findings`] evaluates. This crate does no I/O.
+//! [`ClusterStatus`](status::ClusterStatus), which [`findings`] evaluates. The [`leadership`] module
+//! runs operations on top of such reports. This crate opens no connections.
 //!
 //! # Examples
 //!
@@ -35,6 +36,7 @@ pub mod findings;
 pub mod health;
 pub mod job;
 pub mod json;
+pub mod leadership;
 pub mod naming;
 pub mod reply;
 pub mod status;

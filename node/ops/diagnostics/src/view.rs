@@ -20,6 +20,7 @@ pub type Owners = Vec<Option<usize>>;
 /// A node's role in its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "typescript", derive(ts_rs::TS))]
 pub enum Role {
     Leader,
     Follower,

@@ -77,7 +77,7 @@ pub use self::gateway::{Gateway, GatewayConfig, GatewayParts, ReplicaParts};
 pub use self::hooks::{NodeCommands, Outcome, RedisReplicas};
 pub use self::net::remote;
 pub use self::net::siblings::Siblings;
-pub use self::net::socket::{Ports, RelayedPeer, Security, Socket, host_and_port};
+pub use self::net::socket::{ListenerKind, Ports, RelayedPeer, Security, Socket, host_and_port};
 pub use self::net::tls::{AdminTls, Outbound, Tls, TlsError};
 pub use self::registry::node_error;
 pub use self::routing::cross_slot::CrossSlotStats;

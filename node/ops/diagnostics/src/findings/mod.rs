@@ -25,6 +25,7 @@ use crate::{health::GroupStatus, status::ClusterStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "typescript", derive(ts_rs::TS))]
 pub enum Severity {
     /// The cluster is healthy, but could be improved.
     Advice,
@@ -47,6 +48,7 @@ impl Severity {
 
 /// One problem or recommendation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "typescript", derive(ts_rs::TS))]
 pub struct Finding {
     pub severity: Severity,
     /// A one-line description.

@@ -180,9 +180,16 @@ impl Gateway {
     }
 
     /// Serves an in-memory connection that another part of the process relays for `peer`.
-    pub fn serve_in_memory(self: &Rc<Self>, stream: DuplexStream, peer: RelayedPeer) {
+    ///
+    /// It behaves like a connection to a port of the given `kind`, whether or not that port is open.
+    pub fn serve_in_memory(
+        self: &Rc<Self>,
+        stream: DuplexStream,
+        peer: RelayedPeer,
+        kind: ListenerKind,
+    ) {
         match self.admit_relayed(peer) {
-            Ok(()) => serve_local(self, stream, peer.address, -1, ListenerKind::Cluster),
+            Ok(()) => serve_local(self, stream, peer.address, -1, kind),
             Err(error) => reject(self, stream, error),
         }
     }

@@ -82,7 +82,7 @@ pub struct RelayedPeer {
 
 /// The kind of client that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ListenerKind {
+pub enum ListenerKind {
     Cluster,
     Standalone,
     Sentinel,

@@ -300,7 +300,7 @@ fn quote(bytes: &[u8], out: &mut Vec<u8>) {
 
 /// Returns the printable form of a byte, and its length.
 #[inline]
-fn escape(byte: u8) -> ([u8; 4], usize) {
+pub fn escape(byte: u8) -> ([u8; 4], usize) {
     let hex = |digit: u8| b"0123456789abcdef"[usize::from(digit)];
     let letter = match byte {
         b'"' | b'\\' => byte,

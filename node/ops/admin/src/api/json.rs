@@ -19,7 +19,8 @@ const SAFE_INTEGER_MAX: u64 = 1 << 53;
 /// How the JSON strings of a request and its response represent arguments and string replies.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Encoding {
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(super) enum Encoding {
     /// For text. A reply with invalid UTF-8 is ambiguous.
     #[default]
     Utf8,
@@ -29,7 +30,7 @@ pub(crate) enum Encoding {
 
 impl Encoding {
     /// Returns `None` if `text` has a character that the encoding lacks.
-    pub(crate) fn encode(self, text: String) -> Option<Vec<u8>> {
+    pub(super) fn encode(self, text: String) -> Option<Vec<u8>> {
         match self {
             Self::Utf8 => Some(text.into_bytes()),
             Self::Latin1 => text.chars().map(|character| u8::try_from(character).ok()).collect(),
@@ -38,7 +39,7 @@ impl Encoding {
 }
 
 /// Serializes a reply as described in the module documentation, without copying it.
-pub(crate) struct Json<'a>(pub(crate) &'a Reply, pub(crate) Encoding);
+pub(super) struct Json<'a>(pub(super) &'a Reply, pub(super) Encoding);
 
 impl Serialize for Json<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
