@@ -1,95 +1,223 @@
-// Browser test of the dashboard. Usage: `dashboard.js CHROMIUM URL PASSWORD`.
+// Browser test of the dashboard's navigation, operations and users.
 //
-// Opens every page at desktop size (light) and phone size (dark). Each must show its content, fit the
-// screen width, have no serious accessibility violation and log no error. The calling test then kills a
-// leader: the overview must report the failure, and later the recovery.
+// Usage: `dashboard.js CHROMIUM URL PASSWORD PORT PORT PORT`, with the cluster ports of a shard of three nodes
+// that have no standalone port. The first node serves the page. After the line `ready`, the calling test kills
+// the second one, and after `failure shown` it restarts that node.
 
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
 
 import { SCREENS, browser, check, openPage } from "./browser.js";
+import {
+  button, confirm, connect, editDirective, eventually, goTo, infoField, openNode, region, setDirective, shows, showsAlert,
+  showsHealthy, whileFrozen,
+} from "./dashboard_support.js";
 
-const EXPECTED_TEXT_BY_PAGE = {
-  overview: "Shards and nodes",
-  slots: "Largest slots",
-  history: "Commands per second",
-  events: "was elected leader of shard",
-  commands: "Share of total time",
-  keys: "0 keys found",
-  indexes: "There are no search indexes",
-  "big-keys": "Scan all keys",
-  clients: /Last command|No clients connected/,
-  console: "with the permissions of that user",
-  configuration: "maxmemory-policy",
+/** The role of the manual. */
+const READ_ONLY_RULES = `%R~* +@read +ping +select +info +command +client|list +client|no-touch +config|get
+  +commandlog|get +ft._definitions +cluster|myid +cluster|shards +cluster|info +cluster|health +cluster|events
+  +cluster|samples +cluster|slot-stats +cluster|colocation +cluster|backups`.split(/\s+/);
+
+const OPERATOR_PAGES = {
+  Overview: "No backup is recorded",
+  Slots: "Share of keys",
+  Events: "was elected leader of shard",
+  Commands: "Share of total time",
+  Clients: "Last command",
+  Configuration: "maxmemory-policy",
+  History: "Traffic per second",
 };
+const DATA_PAGES = ["Keys", "Indexes", "Big keys", "Console"];
 
-const [url, password] = process.argv.slice(3);
+const [url, password, ...ports] = process.argv.slice(3);
+const nodes = ports.map((port) => connect(port, { password }));
+const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 
-async function open(screen) {
-  const { page, errors } = await openPage(url, screen);
-  await page.getByLabel("Password").fill("wrong");
-  await page.getByRole("button", { name: "Log in" }).click();
-  await page.getByText("Invalid user name or password").waitFor();
-  await check(page, "login");
-  await page.getByLabel("Password").fill(password);
-  await page.getByRole("button", { name: "Log in" }).click();
-  return { page, errors };
+async function logIn(page, name, secret) {
+  await page.getByLabel("User").fill(name);
+  await page.getByLabel("Password").fill(secret);
+  await button(page, "Log in").click();
 }
 
+async function logOut(page) {
+  await button(page, /^Log out/).click();
+  await shows(page, "You have logged out.");
+}
+
+/** Waits until the page has loaded all its values. */
+async function showsPage(page, title) {
+  await page.waitForFunction((start) => document.title.startsWith(start), title);
+  if (title in OPERATOR_PAGES) await shows(page.getByRole("main"), OPERATOR_PAGES[title]);
+  await page.getByText("Loading…").first().waitFor({ state: "detached" });
+}
+
+async function findLeader() {
+  const roles = await Promise.all(nodes.map((node) => infoField(node, "role")));
+  assert.equal(roles.filter((role) => role === "master").length, 1);
+  return roles.indexOf("master");
+}
+
+await eventually(async () => nodes[await findLeader()].set("app:greeting", "good morning"));
+
+console.log("Every page fits the screen and is accessible");
 const pages = [];
 for (const screen of SCREENS) {
-  const { page, errors } = await open(screen);
-  await page.getByRole("main").getByRole("heading", { name: "Healthy", exact: true }).waitFor();
-  for (const [name, text] of Object.entries(EXPECTED_TEXT_BY_PAGE)) {
-    await page.goto(`${url}#/${name}`);
-    await page.getByText(text).first().waitFor();
+  const { page, errors } = await openPage(url, screen);
+  await logIn(page, "", "wrong");
+  await shows(page, "Invalid user name or password");
+  await check(page, "login");
+  await logIn(page, "", password);
+  await showsHealthy(page);
+  const menu = button(page, "Pages");
+  for (const title of Object.keys(OPERATOR_PAGES)) {
+    if (await menu.isVisible()) await menu.click();
+    await goTo(page, title);
+    await showsPage(page, title);
     // Checking the unfiltered list would take axe a minute.
-    if (name === "configuration") await page.getByLabel("Search").fill("maxmemory");
-    await check(page, name);
+    if (title === "Configuration") await page.getByRole("searchbox").fill("maxmemory-policy");
+    await check(page, title);
   }
   assert.deepEqual(errors, []);
-  pages.push(page);
+  pages.push({ page, errors });
 }
+const [{ page, errors }, phone] = pages;
+const main = page.getByRole("main");
+await phone.page.close();
 
-const [page, phone] = pages;
-await phone.close();
-await page.goto(`${url}#/console`);
-const replies = page.getByRole("log").locator("pre");
-for (const [line, expected, confirmation] of [
-  ["SET greeting 'good morning'", /^OK$/],
-  ["SELECT 1", /^OK$/],
-  ["SELECT 99", /out of range/],
-  ["GET greeting", /nil/],
-  ["MULTI", /^OK$/],
-  ["INCR counter", /^QUEUED$/],
-  ["DISCARD", /^OK$/],
-  ["MULTI", /^OK$/],
-  ["INCR counter", /^QUEUED$/],
-  ["EXEC", /\(integer\) 1$/],
-  ["WATCH counter", /needs a persistent connection/],
-  ["FLUSHDB", null, "No"],
-  ["DBSIZE", /1$/],
-  ["FLUSHDB", /^OK$/, "Yes, run"],
-  ["DBSIZE", /0$/],
-  ["SELECT 0", /^OK$/],
-  ["GET greeting", /good morning/],
-]) {
-  const reply = replies.nth(await replies.count());
-  await page.getByRole("combobox", { name: "Command" }).fill(line);
-  await page.keyboard.press("Enter");
-  if (confirmation) await page.getByRole("dialog").getByRole("button", { name: confirmation }).click();
-  if (expected) assert.match(await reply.textContent(), expected, line);
-}
+console.log("The theme, the session and the page survive a reload");
+await button(page, "Toggle theme").click();
+await page.reload();
+await showsPage(page, "History");
+assert.equal(await page.locator("html").getAttribute("data-theme"), "dark");
+await page.getByRole("link", { name: "Skip to content" }).press("Enter");
+assert.equal(await page.locator(":focus").getAttribute("id"), "content");
+await page.getByRole("link", { name: "Quoris" }).click();
 
-await page.goto(`${url}#/overview`);
-const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 console.log("ready");
 await lines.next();
-await page.getByRole("main").getByText("is unreachable").first().waitFor();
+await shows(main, `Incomplete, without 127.0.0.1:${ports[1]}`);
+await shows(main, "is unreachable");
+await main.locator("summary").first().click();
+await main.locator("details[open] p").waitFor();
 await check(page, "with an unreachable node");
 console.log("failure shown");
 await lines.next();
-await page.getByRole("main").getByRole("heading", { name: "Healthy", exact: true }).waitFor();
+await showsHealthy(page);
+
+console.log("Failover, drain and undrain");
+const target = ((await eventually(findLeader)) + 1) % nodes.length;
+const dialog = await openNode(page, ports[target]);
+await button(dialog, "Make leader").click();
+await button(dialog, "No").click();
+await confirm(dialog, "Make leader");
+await shows(dialog, `127.0.0.1:${ports[target]} is now the leader of shard A`);
+assert.equal(await eventually(findLeader), target);
+await confirm(dialog, "Drain");
+await shows(dialog, "is drained");
+assert.equal(await infoField(nodes[target], "quoris_draining"), "1");
+assert.notEqual(await eventually(findLeader), target);
+await confirm(dialog, "Undrain");
+await shows(dialog, "is no longer drained");
+assert.equal(await infoField(nodes[target], "quoris_draining"), "0");
+await button(dialog, "Close").click();
+
+console.log("A shard without a quorum has an unknown number of keys");
+await shows(main, "Keys: 1");
+await whileFrozen(nodes.slice(1), async () => {
+  await shows(main, "Part of the cluster is unavailable");
+  await shows(region(page, "Shard A"), "Keys unknown");
+  await shows(main, "Keys: unknown");
+});
+await showsHealthy(page);
+
+console.log("Logging out clears everything");
+await eventually(() => nodes[0].acl("SETROLE", "read-only", ...READ_ONLY_RULES));
+await eventually(() => nodes[0].acl("SETUSER", "watcher", "on", ">watch", "role=read-only"));
+await eventually(() => nodes[0].acl("SETUSER", "app", "on", ">app", "~app:*", "+@read", "+ping", "+select"));
+await goTo(page, "Clients");
+await page.getByRole("searchbox").fill("private");
+await page.evaluate(() => (globalThis.leftOver = true));
+const { session } = await page.evaluate(() => JSON.parse(sessionStorage.getItem("quoris-session")));
+await logOut(page);
+assert.equal(page.url(), url);
+assert.deepEqual(await page.evaluate(() => [globalThis.leftOver, Object.keys(sessionStorage)]), [undefined, []]);
+const headers = { "quoris-session": session };
+assert.equal((await page.request.post(`${url}api/status`, { headers, data: {} })).status(), 401);
+
+console.log("The read-only role sees every page, and changes nothing");
+await logIn(page, "watcher", "watch");
+await showsHealthy(page);
+for (const title of [...Object.keys(OPERATOR_PAGES), ...DATA_PAGES]) {
+  await goTo(page, title);
+  await showsPage(page, title);
+  await eventually(async () => assert.deepEqual(await page.getByRole("alert").allTextContents(), [], title));
+  assert.doesNotMatch(await main.textContent(), /NOPERM/, title);
+}
+await goTo(page, "Slots");
+await shows(region(page, "Migrations"), "+cluster|migration");
+await goTo(page, "Clients");
+const clientIds = await Promise.all(nodes.map((node) => node.client("ID")));
+await confirm(main.locator("tbody tr").first(), "Disconnect");
+await showsAlert(main, "+client|kill");
+assert.deepEqual(await Promise.all(nodes.map((node) => node.client("ID"))), clientIds);
+await showsAlert(await setDirective(page, "maxmemory-samples", "9"), "+config|set");
+assert.deepEqual(await nodes[0].config("GET", "maxmemory-samples"), ["maxmemory-samples", "5"]);
+await goTo(page, "Overview");
+const follower = ((await eventually(findLeader)) + 1) % nodes.length;
+await openNode(page, ports[follower]);
+await confirm(dialog, "Make leader");
+await showsAlert(dialog, "+cluster|failover");
+await confirm(dialog, "Drain");
+await showsAlert(dialog, "+cluster|drain");
+assert.equal(await infoField(nodes[follower], "quoris_draining"), "0");
+await page.keyboard.press("Escape");
+await logOut(page);
+
+console.log("A restricted user is told which permission is missing");
+await logIn(page, "app", "app");
+for (const [title, rule] of Object.entries({
+  Overview: "+cluster|events",
+  Slots: "+cluster|myid",
+  History: "+cluster|samples",
+  Events: "+cluster|events",
+  Commands: "+info",
+  Clients: "+client|list",
+  Configuration: "+config|get",
+})) {
+  await goTo(page, title);
+  await showsAlert(main, rule);
+  assert.doesNotMatch(await main.textContent(), /No events|No clients|No samples|NaN|Unavailable/, title);
+  assert.equal(await main.getByRole("table").count(), 0, title);
+}
+await page.getByRole("banner").getByRole("link", { name: "State unknown" }).click();
+await shows(main, "Cluster state unknown");
+await goTo(page, "Keys");
+await shows(main, "app:greeting");
+
+console.log("A deleted user returns to the login form");
+await nodes[0].acl("DELUSER", "app");
+await shows(page, "Your session has expired");
+
+console.log("A new password is masked, and requires a new login");
+await logIn(page, "default", password);
+const row = await editDirective(page, "requirepass");
+await row.getByLabel("New value of requirepass").fill("new secret");
+await row.getByLabel("Repeat the value").fill("typo");
+await button(row, "Set on all nodes").click();
+await showsAlert(row, "The two values differ");
+await row.getByLabel("Repeat the value").fill("new secret");
+await button(row, "Set on all nodes").click();
+await logIn(page, "default", "new secret");
+for (const node of nodes) await eventually(() => node.auth("new secret"));
+await button(await editDirective(page, "requirepass"), "Cancel").click();
+await shows(row, "••••••");
+assert(!(await page.content()).includes("new secret"));
+await confirm(await editDirective(page, "requirepass"), "Remove");
+await shows(row, '""');
+await eventually(async () => assert.match(String(await nodes[0].acl("LIST")), /user default on [^,]*nopass/));
+
+assert.deepEqual(errors, []);
 await browser.close();
+for (const node of nodes) node.disconnect();
 process.stdin.destroy();
-console.log(`${Object.keys(EXPECTED_TEXT_BY_PAGE).length} pages on ${SCREENS.length} screens`);
+console.log("passed");

@@ -3,15 +3,14 @@
 use std::path::PathBuf;
 
 use quoris_tests::cluster::Cluster;
-use quoris_tests::http;
 use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::prerequisite::skip;
 use quoris_tests::program::{Program, javascript};
-use quoris_tests::subprocess::cli;
+use quoris_tests::{binaries, http};
 
 /// Finds Chromium on `PATH`. Returns `None` if it is missing.
-fn find_chromium() -> Option<PathBuf> {
+pub(super) fn find_chromium() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let names = ["chromium", "chromium-browser", "google-chrome"];
     let candidates =
@@ -19,8 +18,13 @@ fn find_chromium() -> Option<PathBuf> {
     candidates.into_iter().find(|program| program.exists())
 }
 
+/// Skips the lines that name the steps of a script. Each step thus has its own timeout.
+fn wait_for_line(browser: &Program, line: &str) {
+    while browser.read_line() != line {}
+}
+
 #[test]
-fn dashboard_shows_failover_and_recovery() {
+fn dashboard_handles_failures_operations_and_users() {
     let Some(program) = find_chromium() else {
         return skip("chromium is not on PATH");
     };
@@ -32,7 +36,8 @@ fn dashboard_shows_failover_and_recovery() {
     let mut cluster = Cluster::bootstrap(1, admin_ports.iter().map(start).collect());
     let leader = cluster.leaders()[0];
     // Use the dashboard of a node that is not killed.
-    let port = admin_ports[(leader + 1) % admin_ports.len()];
+    let follower = (leader + 1) % admin_ports.len();
+    let port = admin_ports[follower];
     let page = http::get(port, "/", "");
     assert!(page.contains("dashboard.js"), "{page}");
 
@@ -42,54 +47,36 @@ fn dashboard_shows_failover_and_recovery() {
     conn.call(&["CONFIG", "SET", "requirepass", password]).expect("the server replies");
     let mut command = javascript("tests/clients/dashboard.js");
     command.arg(program).arg(format!("http://127.0.0.1:{port}/")).arg(password);
+    let nodes = [follower, leader, (leader + 2) % admin_ports.len()];
+    command.args(nodes.map(|index| cluster.nodes[index].address().port().to_string()));
     let mut browser = Program::start(command);
-    assert_eq!(browser.read_line(), "ready");
+    wait_for_line(&browser, "ready");
     cluster.nodes[leader].kill();
     browser.write_line("killed");
     assert_eq!(browser.read_line(), "failure shown");
     cluster.nodes[leader].restart();
     browser.write_line("restarted");
-    println!("{}", browser.read_line());
+    wait_for_line(&browser, "passed");
     browser.assert_success();
 }
 
 #[test]
-fn key_browser_searches_pages_and_edits() {
+fn operator_pages_match_the_cluster() {
     let Some(program) = find_chromium() else {
         return skip("chromium is not on PATH");
     };
     let port = free_port().to_string();
-    let nodes = vec![Node::start_gateway(&["--admin-port", &port]), Node::start_gateway(&[])];
-    let cluster = Cluster::bootstrap(2, nodes);
-    let seed = cluster.nodes[0].address().to_string();
-    cli(&["colocate", "--prefix", "bull:", "--yes", "--node", &seed]).success();
-    let dir = tempfile::tempdir().expect("failed to create a temp directory");
-    cli(&["backup", &dir.path().display().to_string(), "--node", &seed]).success();
+    let first = Node::start_gateway(&["--admin-port", &port]);
+    let nodes = vec![first, Node::start_gateway(&[]), Node::start_gateway(&[])];
+    let cluster = Cluster::bootstrap(3, nodes);
+    let backup_dir = tempfile::tempdir().expect("failed to create a temp directory");
 
-    let mut command = javascript("tests/clients/dashboard_keys.js");
+    let mut command = javascript("tests/clients/dashboard_operator.js");
     command.arg(program).arg(format!("http://127.0.0.1:{port}/"));
+    command.arg(binaries::cli()).arg(backup_dir.path());
     command.arg(cluster.nodes[0].standalone_address().port().to_string());
-    let source = cluster.leader_of("b");
-    command.args([source, 1 - source].map(|node| cluster.nodes[node].address().port().to_string()));
+    command.args(cluster.nodes.iter().map(|node| node.address().port().to_string()));
     let browser = Program::start(command);
-    // Each step prints a line, and thus has its own timeout.
-    while browser.read_line() != "passed" {}
-    browser.assert_success();
-}
-
-#[test]
-fn index_page_lists_and_queries_indexes() {
-    let Some(program) = find_chromium() else {
-        return skip("chromium is not on PATH");
-    };
-    let port = free_port().to_string();
-    let first = Node::start_gateway(&["--admin-port", &port, "--search-timeout", "0"]);
-    let cluster = Cluster::bootstrap(2, vec![first, Node::start_gateway(&[])]);
-
-    let mut command = javascript("tests/clients/dashboard_indexes.js");
-    command.arg(program).arg(format!("http://127.0.0.1:{port}/"));
-    command.arg(cluster.nodes[0].standalone_address().port().to_string());
-    let browser = Program::start(command);
-    assert_eq!(browser.read_line(), "passed");
+    wait_for_line(&browser, "passed");
     browser.assert_success();
 }

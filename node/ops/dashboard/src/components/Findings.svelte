@@ -1,6 +1,6 @@
 <!-- Diagnostic findings, most severe first, each with its suggested fix. -->
 <script lang="ts">
-  import type { Finding } from '../lib/api'
+  import type { Finding } from '../lib/api-types'
   import Icon from './Icon.svelte'
 
   const { findings }: { findings: Finding[] } = $props()

@@ -1,9 +1,11 @@
 <!-- Login form for an ACL user. -->
 <script lang="ts">
   import { ApiError } from '../lib/api'
-  import { cluster } from '../lib/cluster.svelte'
+  import { user } from '../lib/user.svelte'
 
-  let [user, password, errorMessage] = $state(['', '', ''])
+  let name = $state('')
+  let password = $state('')
+  let errorMessage = $state('')
   let isBusy = $state(false)
 
   async function submit(event: SubmitEvent) {
@@ -11,7 +13,7 @@
     isBusy = true
     errorMessage = ''
     try {
-      await cluster.login(user, password)
+      await user.login(name, password)
     } catch (cause) {
       const isAuthError = cause instanceof ApiError && cause.kind === 'session'
       errorMessage = isAuthError ? 'Invalid user name or password.' : (cause as Error).message
@@ -26,8 +28,8 @@
       <svg viewBox="0 0 16 16" width="24" height="24" aria-hidden="true"><path d="M8 1l6 3.500v7L8 15l-6-3.500v-7z" /></svg>
       Quoris
     </h1>
-    {#if cluster.loginNotice}<p role="status">{cluster.loginNotice}</p>{/if}
-    <label>User <input bind:value={user} autocomplete="username" placeholder="default" /></label>
+    {#if user.notice}<p role="status">{user.notice}</p>{/if}
+    <label>User <input bind:value={name} autocomplete="username" placeholder="default" /></label>
     <!-- svelte-ignore a11y_autofocus -->
     <label>Password <input type="password" bind:value={password} autocomplete="current-password" autofocus /></label>
     {#if errorMessage}<p class="error" role="alert">{errorMessage}</p>{/if}

@@ -1,19 +1,22 @@
 <!-- Slot migration jobs with progress and pause, resume and cancel controls. -->
 <script lang="ts">
-  import { runOne, type Job } from '../lib/api'
-  import { cluster } from '../lib/cluster.svelte'
+  import { call } from '../lib/api'
+  import type { MigrationJob } from '../lib/api-types'
+  import { cluster, hasEnded } from '../lib/cluster.svelte'
   import { formatBytes, formatCount, formatDuration, formatRanges, formatTime, pluralize } from '../lib/format'
+  import { user } from '../lib/user.svelte'
   import ConfirmButton from './ConfirmButton.svelte'
+  import ErrorMessage from './ErrorMessage.svelte'
 
-  const { jobs }: { jobs: Job[] } = $props()
+  /** `node` receives the commands. Any node of the cluster accepts them. */
+  const { jobs, node }: { jobs: MigrationJob[]; node: string } = $props()
 
   let errorMessage = $state('')
   let isBusy = $state(false)
 
-  const slotCount = (job: Job) => job.slots.reduce((sum, [first, last]) => sum + last - first + 1, 0)
-  const hasEnded = (job: Job) => job.state === 'moved' || job.state === 'cancelled'
-  const progress = (job: Job) => (job.state === 'moved' ? 1 : Math.min(job.keys_sent / Math.max(job.keys_total, 1), 0.99))
-  const STATE_LABELS = {
+  const slotCount = (job: MigrationJob) => job.slots.reduce((sum, [first, last]) => sum + last - first + 1, 0)
+  const progress = (job: MigrationJob) => (job.state === 'moved' ? 1 : Math.min(job.keys_sent / Math.max(job.keys_total, 1), 0.99))
+  const STATE_LABELS: Record<string, string> = {
     streaming: 'copying keys',
     sealed: 'sealed, copying the last keys',
     paused: 'paused',
@@ -21,26 +24,26 @@
     cancelled: 'canceled (slots stay on the source)',
   }
 
-  function timeLeft(job: Job): string {
+  function timeLeft(job: MigrationJob): string {
     const remainingBytes = (job.keys_total - job.keys_sent) * (job.bytes_sent / job.keys_sent)
     const seconds = remainingBytes / job.bytes_per_second
     return Number.isFinite(seconds) && seconds > 0 && job.state === 'streaming' ? `, ${formatDuration(Math.ceil(seconds))} left` : ''
   }
 
-  async function controlJob(job: Job, subcommand: string) {
+  async function controlJob(job: MigrationJob, subcommand: string) {
     isBusy = true
     try {
-      await runOne(['CLUSTER', 'MIGRATION', subcommand, 'ID', job.id])
+      await call(['CLUSTER', 'MIGRATION', subcommand, 'ID', job.id], node)
       errorMessage = ''
       await cluster.refresh()
     } catch (error) {
-      errorMessage = cluster.handleError(error)
+      errorMessage = user.handleError(error)
     }
     isBusy = false
   }
 </script>
 
-{#if errorMessage}<p class="error" role="alert">{errorMessage}</p>{/if}
+<ErrorMessage text={errorMessage} />
 <ul>
   {#each jobs as job (job.id)}
     <li>

@@ -1,87 +1,97 @@
 <!-- Node details with drain and failover actions. -->
 <script lang="ts">
-  import { runOne, type Node } from '../lib/api'
+  import { operate } from '../lib/api'
+  import type { Operation } from '../lib/api-types'
   import { cluster } from '../lib/cluster.svelte'
-  import { formatBytes, formatCount, formatDuration } from '../lib/format'
+  import { formatBytes, formatCount, formatDuration, formatOrUnknown } from '../lib/format'
+  import { user } from '../lib/user.svelte'
+  import DataView from './DataView.svelte'
   import Dialog from './Dialog.svelte'
+  import ErrorMessage from './ErrorMessage.svelte'
+
+  const ACTIONS: Record<Operation, { label: string; description: string }> = {
+    drain: {
+      label: 'Drain',
+      description: 'The node transfers its leadership and accepts none until it is undrained or restarted. Use this before maintenance.',
+    },
+    undrain: { label: 'Undrain', description: 'The node becomes eligible for leadership again.' },
+    failover: {
+      label: 'Make leader',
+      description: 'The shard leader transfers leadership to this node. Writes pause for a few milliseconds; none is lost or rejected.',
+    },
+  }
 
   const { id, close }: { id: string; close: () => void } = $props()
 
-  type Action = { label: string; command: string[]; description: string }
+  let pendingOperation = $state<Operation | null>(null)
+  let isBusy = $state(false)
+  let message = $state('')
+  let errorMessage = $state('')
 
-  const node = $derived<Node | undefined>(cluster.node(id))
-  const ownShard = $derived(cluster.status?.shards.find((shard) => shard.nodes.some((member) => member.id === id)))
-  const infoField = (name: string) => cluster.info(id, name)
-  const isDrained = $derived(infoField('quoris_draining') === 1)
-
-  const actions = $derived.by<Action[]>(() => {
+  const node = $derived(cluster.node(id))
+  const shard = $derived(cluster.status?.shards.find((shard) => shard.nodes.some((member) => member.id === id)))
+  const maxMemory = $derived(cluster.info(id, 'maxmemory'))
+  const operations = $derived.by((): Operation[] => {
     if (!node?.reachable) return []
-    const drain: Action = isDrained
-      ? { label: 'Undrain', command: ['CLUSTER', 'UNDRAIN'], description: 'The node becomes eligible for leadership again.' }
-      : {
-          label: 'Drain',
-          command: ['CLUSTER', 'DRAIN'],
-          description: 'The node transfers its leadership and accepts none until it is undrained or restarted. Use this before maintenance.',
-        }
-    const failover: Action = {
-      label: 'Make leader',
-      command: ['CLUSTER', 'FAILOVER'],
-      description: 'The shard leader transfers leadership to this node. Writes pause for a few milliseconds; none is lost or rejected.',
-    }
-    return node.role === 'leader' || isDrained ? [drain] : [failover, drain]
+    if (cluster.info(id, 'quoris_draining') === 1) return ['undrain']
+    return node.role === 'leader' ? ['drain'] : ['failover', 'drain']
   })
 
-  let pendingAction = $state<Action | null>(null)
-  let isBusy = $state(false)
-  let outcome = $state('')
-  let hasFailed = $state(false)
+  function ask(operation: Operation) {
+    pendingOperation = operation
+    message = ''
+    errorMessage = ''
+  }
 
-  async function confirm() {
+  async function run(operation: Operation) {
     isBusy = true
     try {
-      await runOne(pendingAction!.command, id, 10_000)
-      ;[outcome, hasFailed] = ['Done.', false]
-      await cluster.refresh()
+      message = (await operate({ node: id, operation })).message
     } catch (error) {
-      ;[outcome, hasFailed] = [cluster.handleError(error), true]
+      errorMessage = user.handleError(error)
     }
+    // A failed operation may also have changed the node.
+    await cluster.refresh()
     isBusy = false
-    pendingAction = null
+    pendingOperation = null
   }
 </script>
 
-<Dialog title={node?.address ?? 'This node has left the cluster'} {close}>
-  {#if node}
-    <dl>
-      <div><dt>Shard</dt><dd>{cluster.shardLetter(ownShard?.id ?? '')}, {node.role}</dd></div>
-      {#if node.reachable}
-        <div><dt>Commands</dt><dd>{formatCount(infoField('instantaneous_ops_per_sec'))} per second</dd></div>
-        <div><dt>Clients</dt><dd>{formatCount(infoField('connected_clients'))}</dd></div>
-        <div><dt>Keys</dt><dd>{formatCount(node.keys ?? 0)}</dd></div>
-        <div><dt>Memory</dt><dd>{formatBytes(node.memory_bytes ?? 0)}{#if infoField('maxmemory')} of {formatBytes(infoField('maxmemory'))}{/if}</dd></div>
-        {#if node.lag_entries !== null}<div><dt>Replication lag</dt><dd>{formatCount(node.lag_entries)} entries</dd></div>{/if}
-        <div><dt>Uptime</dt><dd>{formatDuration(infoField('uptime_in_seconds'))}</dd></div>
-        <div><dt>Version</dt><dd>{node.version}</dd></div>
-      {:else}
-        <div><dt>State</dt><dd class="error">unreachable: {node.error}</dd></div>
-      {/if}
-      {#if node.zone}<div><dt>Zone</dt><dd>{node.zone}</dd></div>{/if}
-      <div><dt>ID</dt><dd class="mono">{node.id}</dd></div>
-    </dl>
-    {#if pendingAction}
-      <p>{pendingAction.description}</p>
+<Dialog title={node?.address ?? 'This node is not a member of the cluster'} {close}>
+  {#if node && shard}
+    <DataView data={cluster.data}>
+      <dl>
+        <div><dt>Shard</dt><dd>{cluster.shardLetter(shard.id)}, {node.role}</dd></div>
+        {#if node.reachable}
+          <div><dt>State</dt><dd>{node.health}</dd></div>
+          <div><dt>Commands</dt><dd>{formatOrUnknown(cluster.info(id, 'instantaneous_ops_per_sec'), formatCount)} per second</dd></div>
+          <div><dt>Clients</dt><dd>{formatOrUnknown(cluster.clientCount(id), formatCount)}</dd></div>
+          <div><dt>Keys</dt><dd>{formatOrUnknown(node.keys, formatCount)}</dd></div>
+          <div><dt>Memory</dt><dd>{formatOrUnknown(node.memory_bytes, formatBytes)}{maxMemory ? ` of ${formatBytes(maxMemory)}` : ''}</dd></div>
+          {#if node.lag_entries !== null}<div><dt>Replication lag</dt><dd>{formatCount(node.lag_entries)} entries</dd></div>{/if}
+          <div><dt>Uptime</dt><dd>{formatOrUnknown(cluster.info(id, 'uptime_in_seconds'), formatDuration)}</dd></div>
+          <div><dt>Version</dt><dd>{node.version}</dd></div>
+        {:else}
+          <div><dt>State</dt><dd class="error">unreachable: {node.error}</dd></div>
+        {/if}
+        {#if node.zone}<div><dt>Zone</dt><dd>{node.zone}</dd></div>{/if}
+        <div><dt>ID</dt><dd class="mono">{node.id}</dd></div>
+      </dl>
+    </DataView>
+    {#if pendingOperation}
+      {const action = $derived(ACTIONS[pendingOperation])}
+      <p>{action.description}</p>
       <div class="row">
-        <button class="primary" disabled={isBusy} onclick={confirm}>{isBusy ? 'Waiting…' : `Yes, ${pendingAction.label.toLowerCase()}`}</button>
-        <button disabled={isBusy} onclick={() => (pendingAction = null)}>No</button>
+        <button class="primary" disabled={isBusy} onclick={() => run(pendingOperation!)}>{isBusy ? 'Waiting…' : `Yes, ${action.label.toLowerCase()}`}</button>
+        <button disabled={isBusy} onclick={() => (pendingOperation = null)}>No</button>
       </div>
-    {:else if actions.length}
+    {:else if operations.length}
       <div class="row">
-        {#each actions as action (action.label)}
-          <button onclick={() => ((pendingAction = action), (outcome = ''))}>{action.label}</button>
-        {/each}
+        {#each operations as operation (operation)}<button onclick={() => ask(operation)}>{ACTIONS[operation].label}</button>{/each}
       </div>
     {/if}
-    <p role="status" class={{ error: hasFailed }}>{outcome}</p>
+    <p role="status">{message}</p>
+    <ErrorMessage text={errorMessage} />
   {/if}
 </Dialog>
 

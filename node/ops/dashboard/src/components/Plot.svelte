@@ -19,8 +19,10 @@
     /** 1024 for bytes. */
     base?: number
     marks?: Mark[]
+    /** For each time, whether its values lack some nodes. */
+    incomplete?: boolean[]
   }
-  const { title, times, lines, format, yMax, base = 10, marks = [] }: Props = $props()
+  const { title, times, lines, format, yMax, base = 10, marks = [], incomplete = [] }: Props = $props()
 
   const HEIGHT = 128
   let width = $state(400)
@@ -59,7 +61,13 @@
     const index = times.findIndex((time) => time >= hover.at!)
     return index < 0 ? null : index
   })
-  const legendValue = (line: Line) => (hoverIndex === null ? line.values.findLast((value) => value !== null) : line.values[hoverIndex]) ?? null
+  const legendIndex = $derived(hoverIndex ?? times.length - 1)
+  const legendValue = (line: Line) => line.values[legendIndex] ?? null
+  const incompletePath = $derived.by(() => {
+    const stepWidth = width / Math.max(times.length - 1, 1)
+    const band = (at: number) => `M${x(at) - stepWidth / 2} 0h${stepWidth}V${HEIGHT}h${-stepWidth}Z`
+    return times.filter((_, index) => incomplete[index]).map(band).join('')
+  })
   const hoverLabel = $derived.by(() => {
     if (hoverIndex === null) return ''
     const at = times[hoverIndex]!
@@ -82,6 +90,7 @@
   <figcaption>
     <h2>{title}</h2>
     <span class="small muted">{hoverLabel}</span>
+    {#if incomplete[legendIndex]}<span class="small warn">Incomplete</span>{/if}
     <ul>
       {#each lines as line, index (line.name)}
         <li class="line{index}">
@@ -101,9 +110,10 @@
       onpointermove={onPointerMove}
       onpointerleave={() => (hover.at = null)}
     >
+      <path class="incomplete" d={incompletePath} />
       {#each [0.5, 1] as fraction (fraction)}<line class="grid" x2={width} y1={y(axisMax * fraction)} y2={y(axisMax * fraction)} />{/each}
       <line class="axis" x2={width} y1={HEIGHT - 0.5} y2={HEIGHT - 0.5} />
-      {#each marks as mark (mark.at + mark.text)}
+      {#each marks as mark, index (index)}
         {#if mark.at > first && mark.at < last}
           <line class="mark" x1={x(mark.at)} x2={x(mark.at)} y2={HEIGHT}><title>{formatTime(mark.at)} {mark.text}</title></line>
         {/if}
@@ -131,6 +141,7 @@
   .curve { stroke: var(--accent); stroke-width: 1.6; stroke-linejoin: round; }
   .curve.line1 { stroke-dasharray: 5 3; }
   .curve.line2 { stroke-dasharray: 1.5 3; stroke-linecap: round; }
+  .incomplete { fill: var(--warn-soft); }
   .area { fill: var(--accent); opacity: 0.1; }
   .grid, .axis { stroke: var(--line); }
   .grid { stroke-dasharray: 2 4; }

@@ -1,7 +1,7 @@
 <!-- Grid of nodes: one row per shard and, if there are several hosts, one column per host. -->
 <script lang="ts">
-  import type { Node, Shard } from '../lib/api'
-  import { cluster } from '../lib/cluster.svelte'
+  import type { NodeDocument, ShardDocument } from '../lib/api-types'
+  import { cluster, keyCount } from '../lib/cluster.svelte'
   import { formatCompact, formatCount, pluralize, shardLetter } from '../lib/format'
   import Icon from './Icon.svelte'
 
@@ -11,24 +11,25 @@
   /** Nodes are polled at slightly different times, so a lag of up to this many entries counts as in sync. */
   const IN_SYNC_LAG_MAX = 50
 
-  const { shards, onselect }: { shards: Shard[]; onselect: (node: Node) => void } = $props()
+  const { shards, onselect }: { shards: ShardDocument[]; onselect: (node: NodeDocument) => void } = $props()
 
-  const host = (node: Node) => node.address.replace(/:\d+$/, '')
+  const host = (node: NodeDocument) => node.address.replace(/:\d+$/, '')
   const nodes = $derived(shards.flatMap((shard) => shard.nodes))
   const hosts = $derived([...new Set(nodes.map(host))].sort())
   const byHost = $derived(hosts.length > 1 && hosts.length <= COLUMNS_MAX)
   const columns = $derived(byHost ? hosts.length : Math.min(COLUMNS_MAX, Math.max(...shards.map((shard) => shard.nodes.length))))
 
   const zone = (name: string) => nodes.find((node) => host(node) === name)?.zone
-  const cells = (shard: Shard) =>
+  const cells = (shard: ShardDocument) =>
     byHost ? hosts.map((name) => shard.nodes.filter((node) => host(node) === name)) : shard.nodes.map((node) => [node])
-  const name = (node: Node) => (byHost ? node.address.slice(host(node).length) : node.address)
+  const name = (node: NodeDocument) => (byHost ? node.address.slice(host(node).length) : node.address)
 
-  function statusLabel(node: Node): string {
+  function statusLabel(node: NodeDocument): string {
     if (!node.reachable) return 'Unreachable'
     if (node.health !== 'ok') return node.health
     if (node.role === 'leader') return 'Leader'
-    return (node.lag_entries ?? 0) > IN_SYNC_LAG_MAX ? `Lag: ${formatCount(node.lag_entries!)} entries` : 'In sync'
+    if (node.lag_entries === null) return 'Lag unknown'
+    return node.lag_entries > IN_SYNC_LAG_MAX ? `Lag: ${formatCount(node.lag_entries)} entries` : 'In sync'
   }
 </script>
 
@@ -42,15 +43,17 @@
     </div>
   {/if}
   {#each shards as shard, shardIndex (shard.id)}
+    {const keys = $derived(keyCount(shard))}
     <section aria-label="Shard {shardLetter(shardIndex)}">
       <div class="shard">
         <h3>Shard {shardLetter(shardIndex)}</h3>
         <p class="muted small">{pluralize(shard.slot_count, 'slot')}</p>
-        <p class="muted small">{pluralize(shard.nodes.find((node) => node.role === 'leader')?.keys ?? 0, 'key')}</p>
+        {#if keys === undefined}<p class="warn small">Keys unknown</p>{:else}<p class="muted small">{pluralize(keys, 'key')}</p>{/if}
       </div>
       {#each cells(shard) as cell, column (column)}
         <div class="cell">
           {#each cell as node (node.id)}
+            {const operations = $derived(cluster.info(node.id, 'instantaneous_ops_per_sec'))}
             <button
               class={{
                 leader: node.role === 'leader' && node.reachable,
@@ -66,10 +69,8 @@
                   {:else if node.role === 'leader'}<Icon name="leader" size={13} />{/if}
                   {statusLabel(node)}
                 </span>
-                {#if node.reachable}
-                  <span class="muted" title="{formatCount(cluster.info(node.id, 'instantaneous_ops_per_sec'))} commands per second">
-                    {formatCompact(cluster.info(node.id, 'instantaneous_ops_per_sec'))}/s
-                  </span>
+                {#if operations !== undefined}
+                  <span class="muted" title="{formatCount(operations)} commands per second">{formatCompact(operations)}/s</span>
                 {/if}
               </span>
             </button>

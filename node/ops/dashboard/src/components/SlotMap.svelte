@@ -8,13 +8,16 @@
   type Props = {
     /** Index of the shard that owns each slot, or -1. */
     owners: Int16Array
-    /** Intensity from 0 to 1 for each slot, or null to color by owner. */
+    /** Intensity from 0 to 1 for each slot, or NaN if it is unknown. Null colors by owner. */
     heat: Float32Array | null
     migrating: Set<number>
     slot: number
     describe: (slot: number) => string
+    onselect: (slot: number) => void
+    /** Receives undefined when the pointer leaves the map. */
+    onhover: (slot: number | undefined) => void
   }
-  let { owners, heat, migrating, slot = $bindable(), describe }: Props = $props()
+  const { owners, heat, migrating, slot, describe, onselect, onhover }: Props = $props()
 
   let canvas: HTMLCanvasElement
   let width = $state(0)
@@ -46,10 +49,11 @@
     for (let index = 0; index < SLOTS; index++) {
       const owner = owners[index]!
       const isUnassigned = owner < 0
+      const isUnknown = Number.isNaN(heat?.[index])
       // Adjacent shards are distinguished by shade and by their letter.
       const shade = shardCount > 1 ? 0.22 + 0.6 * ((owner % 4) / Math.min(shardCount - 1, 3)) : 0.4
-      context.globalAlpha = isUnassigned ? 1 : heat ? 0.07 + 0.93 * heat[index]! : shade
-      context.fillStyle = isUnassigned || migrating.has(index) ? highlight : accent
+      context.globalAlpha = isUnassigned ? 1 : isUnknown ? 0.3 : heat ? 0.07 + 0.93 * heat[index]! : shade
+      context.fillStyle = isUnassigned || migrating.has(index) ? highlight : isUnknown ? text : accent
       const [column, row] = [index % SIDE, Math.floor(index / SIDE)]
       const [left, top] = [edge(column), edge(row)]
       context.fillRect(left, top, edge(column + 1) - left - gap, edge(row + 1) - top - gap)
@@ -75,22 +79,23 @@
   })
 
   /** Returns the row for each shard's letter: the middle of its longest slot range, if that is large enough. */
-  function labelRows(owners: Int16Array): Map<number, number> {
-    const runs = new Map<number, [number, number]>()
+  function labelRows(owners: Int16Array): [owner: number, row: number][] {
+    const runs: Record<number, [number, number]> = {}
     let begin = 0
     for (let index = 1; index <= SLOTS; index++) {
       if (index < SLOTS && owners[index] === owners[begin]) continue
-      const [first, last] = runs.get(owners[begin]!) ?? [0, 0]
-      if (index - begin > last - first && index - begin > SIDE * 12) runs.set(owners[begin]!, [begin, index])
+      const [first, last] = runs[owners[begin]!] ?? [0, 0]
+      if (index - begin > last - first && index - begin > SIDE * 12) runs[owners[begin]!] = [begin, index]
       begin = index
     }
-    return new Map([...runs].filter(([owner]) => owner >= 0).map(([owner, [first, last]]) => [owner, (first + last) / 2 / SIDE]))
+    delete runs[-1]
+    return Object.entries(runs).map(([owner, [first, last]]) => [Number(owner), (first + last) / 2 / SIDE])
   }
 
-  function onPointer(event: PointerEvent) {
+  function slotAt(event: PointerEvent): number {
     const box = canvas.getBoundingClientRect()
     const cellIndex = (offset: number, size: number) => Math.min(SIDE - 1, Math.max(0, Math.floor((offset / size) * SIDE)))
-    slot = cellIndex(event.clientY - box.top, box.height) * SIDE + cellIndex(event.clientX - box.left, box.width)
+    return cellIndex(event.clientY - box.top, box.height) * SIDE + cellIndex(event.clientX - box.left, box.width)
   }
 
   const KEY_STEPS: Record<string, number> = {
@@ -100,7 +105,7 @@
     const delta = KEY_STEPS[event.key]
     if (delta === undefined) return
     event.preventDefault()
-    slot = Math.min(SLOTS - 1, Math.max(0, slot + delta))
+    onselect(Math.min(SLOTS - 1, Math.max(0, slot + delta)))
   }
 </script>
 
@@ -114,8 +119,9 @@
     aria-valuemax={SLOTS - 1}
     aria-valuenow={slot}
     aria-valuetext={describe(slot)}
-    onpointermove={onPointer}
-    onpointerdown={onPointer}
+    onpointermove={(event) => onhover(slotAt(event))}
+    onpointerleave={() => onhover(undefined)}
+    onpointerdown={(event) => onselect(slotAt(event))}
     onkeydown={onKeyDown}
   ></canvas>
 </div>

@@ -1,123 +1,93 @@
-// Login state and cluster status. The status is polled while the page is visible.
+// The cluster status, which is polled while the page is visible. It is unknown to a user who lacks
+// the permissions for it.
 
-import { login, logout, session, fetchStatus, ApiError, type Node, type Shard, type ClusterStatus } from './api'
+import { fetchStatus } from './api'
+import type { MigrationJob, NodeDocument, ShardDocument, Status } from './api-types'
+import { PartialResult, valueOf, type Data } from './data'
 import { shardLetter } from './format'
+import { Query } from './query.svelte'
 
 const POLL_INTERVAL_MS = 2000
-const SAMPLES_MAX = 90
+/** An older status is stale, even if no request has failed yet. The server waits up to 3 s for other nodes. */
+const AGE_MAX_MS = POLL_INTERVAL_MS + 4000
+/** The values of `health` with which a leader has the current data of its shard. */
+const SERVING = ['ok', 'drained', 'not in sync']
 
-/** Cluster-wide operations per second and hit ratio at one poll. */
-export type Sample = { at: number; operations: number; hitRatio: number | null }
+/** The leader of a shard, unless it is unreachable or has no quorum. */
+export const servingLeader = (shard: ShardDocument): NodeDocument | undefined =>
+  shard.nodes.find((node) => node.role === 'leader' && node.reachable && SERVING.includes(node.health))
 
-const infoNumber = (info: Record<string, string> | undefined, name: string) => Number(info?.[name] ?? 0)
+/** Undefined if the number is unknown. */
+export const keyCount = (shard: ShardDocument): number | undefined => servingLeader(shard)?.keys ?? undefined
+
+export const hasEnded = (job: MigrationJob): boolean => job.state === 'moved' || job.state === 'cancelled'
+
+const nodesOf = (status: Status): NodeDocument[] => status.shards.flatMap((shard) => shard.nodes)
 
 class Cluster {
-  /** The logged-in user, or null. */
-  user = $state<string | null>(null)
-  /** True once the initial login attempt has finished. */
-  isReady = $state(false)
-  /** Message for the login form, such as why the session ended. */
-  loginNotice = $state('')
-  status = $state.raw<ClusterStatus | null>(null)
-  /** Error of the last poll. While it is set, `status` is stale. */
-  errorMessage = $state('')
-  updatedAt = $state(0)
-  samples = $state.raw<Sample[]>([])
-  #timer = 0
-  #previousHitsAndMisses: [number, number] | null = null
+  #query = $state.raw<Query<Status>>()
+  #loadedAt = $state(0)
+  /** Unix milliseconds, updated once per second. */
+  now = $state(Date.now())
 
-  /** Resumes the stored session, or tries to log in without a password. */
-  async start() {
-    document.addEventListener('visibilitychange', () => this.#poll())
-    try {
-      if (!session.get()) this.user = await login()
-      this.user ??= sessionStorage.getItem('quoris-user')
-      await this.#poll()
-    } catch (error) {
-      // An authentication error is expected here: the user has not entered a password yet.
-      if (error instanceof ApiError && error.kind !== 'session') this.loginNotice = error.message
-    }
-    this.isReady = true
+  readonly #isOverdue = $derived(this.now - this.#loadedAt > AGE_MAX_MS)
+  readonly data = $derived.by((): Data<Status> => {
+    const data = this.#query?.data ?? { state: 'loading' }
+    const isRecent = data.state === 'current' || data.state === 'partial'
+    if (!isRecent || !this.#isOverdue) return data
+    return { state: 'stale', value: data.value, at: this.#loadedAt, error: 'This node is not responding.' }
+  })
+  /** The last known status. Display it through `DataView`. */
+  readonly status = $derived(valueOf(this.data))
+  /** Unknown unless the status is recent. */
+  readonly health = $derived.by(() => {
+    if (!this.status || this.data.state === 'stale') return 'unknown'
+    return this.status.state === 'advice' ? 'ok' : this.status.state
+  })
+  /** Empty while the status is unknown. */
+  readonly nodes = $derived(this.status ? nodesOf(this.status) : [])
+
+  /** Starts polling. Must be called during component initialization. */
+  start(): void {
+    this.#query = new Query(() => this.#load(), POLL_INTERVAL_MS)
+    $effect(() => {
+      const timer = setInterval(() => (this.now = Date.now()), 1000)
+      return () => clearInterval(timer)
+    })
   }
 
-  async login(user: string, password: string) {
-    this.user = await login(user || undefined, password)
-    sessionStorage.setItem('quoris-user', this.user)
-    this.loginNotice = ''
-    await this.#poll()
+  refresh = async (): Promise<void> => this.#query?.refresh()
+
+  async #load(): Promise<PartialResult<Status>> {
+    const status = await fetchStatus()
+    this.#loadedAt = Date.now()
+    const unreachable = nodesOf(status).filter((node) => !node.reachable)
+    const gaps = unreachable.map((node) => ({ node: node.id, reason: node.error ?? 'unreachable' }))
+    return new PartialResult(status, gaps)
   }
 
-  async logout(loginNotice = '') {
-    clearTimeout(this.#timer)
-    if (loginNotice) session.clear()
-    else await logout()
-    sessionStorage.removeItem('quoris-user')
-    this.user = this.status = null
-    this.loginNotice = loginNotice
-  }
-
-  /** Returns the message of `error`. If the session has expired, also returns to the login form. */
-  handleError(error: unknown): string {
-    if (error instanceof ApiError && error.kind === 'session') this.logout('Your session has expired. Please log in again.')
-    return error instanceof Error ? error.message : String(error)
-  }
-
-  refresh = () => this.#poll()
-
-  async #poll() {
-    clearTimeout(this.#timer)
-    if (document.hidden || !session.get()) return
-    try {
-      const status = await fetchStatus()
-      this.status = status
-      this.errorMessage = ''
-      this.updatedAt = Date.now()
-      this.#recordSample(status)
-    } catch (error) {
-      this.errorMessage = this.handleError(error)
-    }
-    clearTimeout(this.#timer)
-    this.#timer = window.setTimeout(() => this.#poll(), POLL_INTERVAL_MS)
-  }
-
-  #recordSample(status: ClusterStatus) {
-    const leaders = this.leaders(status).map((node) => status.info[node.id])
-    const sum = (name: string) => leaders.reduce((sum, info) => sum + infoNumber(info, name), 0)
-    const [hits, misses] = [sum('keyspace_hits'), sum('keyspace_misses')]
-    const previous = this.#previousHitsAndMisses
-    this.#previousHitsAndMisses = [hits, misses]
-    const newHits = previous ? hits - previous[0] : 0
-    const lookups = previous ? newHits + misses - previous[1] : 0
-    const operations = Object.values(status.info).reduce((sum, info) => sum + infoNumber(info, 'instantaneous_ops_per_sec'), 0)
-    const ratio = lookups > 0 && newHits >= 0 ? newHits / lookups : null
-    this.samples = [...this.samples, { at: Date.now(), operations, hitRatio: ratio }].slice(-SAMPLES_MAX)
-  }
-
-  leaders(status = this.status): Node[] {
-    return status?.shards.flatMap((shard) => shard.nodes.filter((node) => node.role === 'leader' && node.reachable)) ?? []
-  }
-
-  get nodes(): Node[] {
-    return this.status?.shards.flatMap((shard) => shard.nodes) ?? []
-  }
-
-  node(id: string): Node | undefined {
-    return this.nodes.find((node) => node.id === id)
-  }
+  node = (id: string): NodeDocument | undefined => this.nodes.find((node) => node.id === id)
 
   /** The address of a node, or the start of its ID if the node is unknown. */
-  address = (id: string) => this.node(id)?.address ?? id.slice(0, 8)
+  address = (id: string): string => this.node(id)?.address ?? id.slice(0, 8)
 
   /** The display letter of a shard, given its ID or a prefix of it. */
-  shardLetter = (id: string) => {
-    const index = id ? (this.status?.shards.findIndex((shard: Shard) => shard.id.startsWith(id)) ?? -1) : -1
+  shardLetter = (id: string): string => {
+    const index = this.status?.shards.findIndex((shard) => shard.id.startsWith(id)) ?? -1
     return index < 0 ? id.slice(0, 8) : shardLetter(index)
   }
 
-  /** The ID of the shard that owns a slot, or an empty string. */
-  slotOwner = (slot: number) => this.status?.shards.find(({ slots }) => slots.some(([first, last]) => first <= slot && slot <= last))?.id ?? ''
+  /** A numeric field of a node's `INFO`. Undefined if the node has not reported it. */
+  info = (id: string, name: string): number | undefined => {
+    const value = this.status?.info[id]?.[name]
+    return value === undefined ? undefined : Number(value)
+  }
 
-  info = (id: string, name: string) => infoNumber(this.status?.info[id], name)
+  /** The connections of a node, without the one that has asked for the status. */
+  clientCount = (id: string): number | undefined => {
+    const count = this.info(id, 'connected_clients')
+    return count === undefined ? undefined : Math.max(count - 1, 0)
+  }
 }
 
 export const cluster = new Cluster()

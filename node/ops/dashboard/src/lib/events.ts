@@ -1,6 +1,7 @@
 // Merges the event logs of all nodes. An event that several nodes recorded appears once.
 
-import { run } from './api'
+import { callOnNodes, type NodeReply } from './api'
+import type { PartialResult } from './data'
 import { fields, items, text } from './reply'
 
 export type ClusterEvent = {
@@ -19,10 +20,15 @@ export type ClusterEvent = {
 const DEDUP_WINDOW_MS = 10_000
 
 /** Returns the latest `count` events of all nodes, newest first. */
-export async function fetchEvents(count: number): Promise<ClusterEvent[]> {
-  const results = await run([['CLUSTER', 'EVENTS', 'COUNT', String(count)]], ['*'])
-  const all = results.flatMap(({ id, replies }) =>
-    items(replies[0]).map((record) => {
+export async function fetchEvents(count: number): Promise<PartialResult<ClusterEvent[]>> {
+  const result = await callOnNodes(['CLUSTER', 'EVENTS', 'COUNT', String(count)])
+  return result.map((replies) => mergeLogs(replies).reverse().slice(0, count))
+}
+
+/** Returns the events oldest first. */
+function mergeLogs(replies: NodeReply[]): ClusterEvent[] {
+  const all = replies.flatMap(({ node: id, reply }) =>
+    items(reply).map((record) => {
       const event = fields(record)
       const details = JSON.parse(text(event.json))
       const dedupKey = Object.fromEntries(Object.entries(details).filter(([name]) => !name.endsWith('_ms')))
@@ -37,7 +43,7 @@ export async function fetchEvents(count: number): Promise<ClusterEvent[]> {
       }
     }),
   )
-  all.sort((a, b) => a.at - b.at)
+  all.sort((a, b) => a.at - b.at || a.nodes[0]!.localeCompare(b.nodes[0]!))
   const seen = new Map<string, number>()
   const unique = all.filter(({ dedupKey, at }) => {
     if (dedupKey === null) return true
@@ -46,7 +52,7 @@ export async function fetchEvents(count: number): Promise<ClusterEvent[]> {
     seen.set(dedupKey, at)
     return true
   })
-  return mergeRepeats(unique).reverse().slice(0, count)
+  return mergeRepeats(unique)
 }
 
 /** Merges consecutive events with the same text from different nodes, such as a `CONFIG SET` on all nodes. */

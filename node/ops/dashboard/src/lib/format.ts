@@ -21,7 +21,7 @@ export function formatBytes(number: number): string {
     number /= 1024
     unit++
   }
-  return `${unit ? (number >= 100 ? number.toFixed(0) : number.toFixed(1)) : number} ${UNITS[unit]}`
+  return `${unit ? (number >= 100 ? number.toFixed(0) : number.toFixed(1)) : Math.round(number)} ${UNITS[unit]}`
 }
 
 /** Microseconds, with the unit that fits. */
@@ -36,6 +36,19 @@ export function formatDuration(seconds: number): string {
   if (seconds < 90) return `${Math.round(seconds)} s`
   if (seconds < 90 * 60) return `${Math.round(seconds / 60)} min`
   return seconds < 36 * 3600 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86400)} d`
+}
+
+export const formatPercent = (ratio: number) => `${Number((ratio * 100).toFixed(1))} %`
+
+export const formatOrUnknown = (value: number | null | undefined, format: (value: number) => string) =>
+  value === null || value === undefined ? 'unknown' : format(value)
+
+/** The sum of `parts`, of which some may be unknown: `12`, `at least 12` or `unknown`. */
+export function formatSum(parts: (number | null | undefined)[], format: (value: number) => string): string {
+  const known = parts.filter((part) => typeof part === 'number')
+  const sum = known.reduce((sum, part) => sum + part, 0)
+  if (known.length === parts.length) return format(sum)
+  return sum ? `at least ${format(sum)}` : 'unknown'
 }
 
 export const pluralize = (number: number, noun: string) => `${formatCount(number)} ${noun}${number === 1 ? '' : 's'}`

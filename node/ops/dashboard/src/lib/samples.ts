@@ -1,36 +1,46 @@
 // Aggregates the metric history of the nodes (`CLUSTER SAMPLES`).
+//
+// Each node samples on its own schedule, so the newest step lacks the nodes that are not due yet.
+// Such a step is omitted. Any other step that lacks a node names it.
 
-import { run } from './api'
+import { callOnNodes, type NodeReply } from './api'
+import type { PartialResult } from './data'
 import { fields, items, text } from './reply'
+
+/** The longest time between two samples of a running node. The period is 10 s, but a busy node is late. */
+const SAMPLE_INTERVAL_MAX_MS = 15_000
 
 type Sample = Record<string, number>
 
-/** Cluster-wide metrics for one time step. Values are null if there is no sample. */
-export type Point = {
-  at: number
-  operations: number | null
-  memory: number | null
-  keys: number | null
-  clients: number | null
-  lag: number | null
+type TimedSample = { at: number; sample: Sample }
+
+/** Metrics over several nodes. A value is null if it was not measured. */
+export type Metrics = {
+  operations: number
+  memory: number
+  keys: number
+  clients: number
+  lag: number
   hitRatio: number | null
   p50: number | null
   p99: number | null
   p999: number | null
-  received: number | null
-  sent: number | null
+  received: number
+  sent: number
 }
+
+/** One time step. `missingNodes` has the IDs of the nodes that the metrics do not include. */
+export type Point = { at: number; metrics: Metrics | null; missingNodes: string[] }
 
 const sum = (nodeSamples: Sample[], name: string) => nodeSamples.reduce((sum, sample) => sum + (sample[name] ?? 0), 0)
 const max = (nodeSamples: Sample[], name: string) => Math.max(...nodeSamples.map((sample) => sample[name] ?? 0))
 
-function aggregate(at: number, nodeSamples: Sample[]): Point {
+function aggregate(nodeSamples: Sample[]): Metrics {
   const hits = sum(nodeSamples, 'hits_per_second')
   const lookups = hits + sum(nodeSamples, 'misses_per_second')
   // A latency of zero means that no commands ran.
   const latency = (name: string) => max(nodeSamples, name) / 1e3 || null
   return {
-    at,
     operations: sum(nodeSamples, 'commands_per_second'),
     memory: sum(nodeSamples, 'memory_bytes'),
     keys: sum(nodeSamples, 'keys'),
@@ -45,34 +55,50 @@ function aggregate(at: number, nodeSamples: Sample[]): Point {
   }
 }
 
-const EMPTY_POINT: Omit<Point, 'at'> = {
-  operations: null, memory: null, keys: null, clients: null, lag: null, hitRatio: null,
-  p50: null, p99: null, p999: null, received: null, sent: null,
+const mean = (samples: Sample[]): Sample =>
+  Object.fromEntries(Object.keys(samples[0]!).map((name) => [name, sum(samples, name) / samples.length]))
+
+function parseSamples({ reply }: NodeReply): TimedSample[] {
+  return items(reply).map(fields).map(({ time, json }) => ({ at: Number(time), sample: JSON.parse(text(json)) }))
 }
 
-/** Returns one point per `stepMs` of the last `spanMs` for the given nodes (default: all). */
-export async function fetchSamples(spanMs: number, stepMs: number, nodes = ['*']): Promise<Point[]> {
-  const end = Math.floor(Date.now() / stepMs) * stepMs
-  const begin = end - spanMs
-  const results = await run([['CLUSTER', 'SAMPLES', 'SINCE', String(begin)]], nodes)
-  const steps = new Map<number, Map<string, Sample[]>>()
-  for (const { id, replies } of results) {
-    for (const record of items(replies[0])) {
-      const { time, json } = fields(record)
-      const at = Math.floor(Number(time) / stepMs) * stepMs
-      const step = steps.get(at) ?? steps.set(at, new Map()).get(at)!
-      const nodeSamples = step.get(id) ?? step.set(id, []).get(id)!
-      nodeSamples.push(JSON.parse(text(json)))
-    }
+/** Returns the mean of one node's samples in each step, by the start of the step. */
+function groupBySteps(samples: TimedSample[], stepMs: number): Map<number, Sample> {
+  const steps = new Map<number, Sample[]>()
+  let previousAt = -Infinity
+  for (const { at, sample } of samples) {
+    const step = Math.floor(at / stepMs) * stepMs
+    steps.set(step, [...(steps.get(step) ?? []), sample])
+    // A late sample also covers the step that it has skipped.
+    if (at - previousAt <= SAMPLE_INTERVAL_MAX_MS && previousAt < step - stepMs) steps.set(step - stepMs, [sample])
+    previousAt = at
   }
-  const mean = (nodeSamples: Sample[]) =>
-    Object.fromEntries(Object.keys(nodeSamples[0]!).map((name) => [name, sum(nodeSamples, name) / nodeSamples.length]))
-  const points: Point[] = []
-  for (let at = begin; at <= end; at += stepMs) {
-    const step = steps.get(at)
-    points.push(step ? aggregate(at, [...step.values()].map(mean)) : { at, ...EMPTY_POINT })
-  }
-  // The current step may have no sample yet.
-  if (points.at(-1)?.operations === null) points.pop()
-  return points
+  return new Map([...steps].map(([step, stepSamples]) => [step, mean(stepSamples)]))
 }
+
+/** Returns one point per step, from the oldest sample to the newest step that is due. */
+function toPoints(replies: NodeReply[], stepMs: number): Point[] {
+  const samplesByNode = replies.map(parseSamples)
+  const stepsByNode = samplesByNode.map((samples) => groupBySteps(samples, stepMs))
+  const oldestAt = Math.min(...samplesByNode.map((samples) => samples[0]?.at ?? Infinity))
+  const newestAt = Math.max(...samplesByNode.map((samples) => samples.at(-1)?.at ?? -Infinity))
+  const points: Point[] = []
+  for (let at = Math.floor(oldestAt / stepMs) * stepMs; at <= newestAt; at += stepMs) {
+    const nodeSamples = stepsByNode.map((steps) => steps.get(at)).filter((sample) => sample !== undefined)
+    const missingNodes = replies.filter((_, index) => !stepsByNode[index]!.has(at)).map(({ node }) => node)
+    points.push({ at, metrics: nodeSamples.length ? aggregate(nodeSamples) : null, missingNodes })
+  }
+  const isDue = (point: Point) => !point.missingNodes.length || point.at + SAMPLE_INTERVAL_MAX_MS + stepMs < newestAt
+  // The start of the time range, or of the cluster, may lie within the first step.
+  const start = points[0]?.missingNodes.length ? 1 : 0
+  return points.slice(start, points.findLastIndex(isDue) + 1)
+}
+
+/** Returns the points of the last `spanMs` for the given nodes (default: all). */
+export async function fetchSamples(spanMs: number, stepMs: number, nodes?: string[]): Promise<PartialResult<Point[]>> {
+  const result = await callOnNodes(['CLUSTER', 'SAMPLES', 'SINCE', String(Date.now() - spanMs)], nodes)
+  const silentNodes = result.gaps.flatMap((gap) => gap.node ?? [])
+  return result.map((replies) => toPoints(replies, stepMs).map((point) => ({ ...point, missingNodes: [...point.missingNodes, ...silentNodes] })))
+}
+
+export const series = (points: Point[], name: keyof Metrics): (number | null)[] => points.map((point) => point.metrics?.[name] ?? null)

@@ -1,24 +1,30 @@
 // Fetches per-slot statistics from all shard leaders.
 
-import { run, type Node } from './api'
-import { fields, isError, items } from './reply'
+import { callOnNodes } from './api'
+import type { ShardDocument } from './api-types'
+import { servingLeader } from './cluster.svelte'
+import { PartialResult } from './data'
+import { shardLetter } from './format'
+import { fields, items } from './reply'
 
 export const SLOTS = 16384
 
 /** Statistics of one slot. `bytes` and `cpu` require `cluster-slot-stats-enabled`. */
-export type SlotStats = { keys: number; bytes?: number; cpu?: number }
+export type SlotStats = { slot: number; keys: number; bytes?: number; cpu?: number }
 
-export async function fetchSlotStats(leaders: Node[]): Promise<SlotStats[]> {
-  const results = await run([['CLUSTER', 'SLOT-STATS', 'SLOTSRANGE', '0', String(SLOTS - 1)]], leaders.map((node) => node.id))
-  const all: SlotStats[] = Array.from({ length: SLOTS }, () => ({ keys: 0 }))
-  for (const { replies } of results) {
-    if (isError(replies[0])) throw new Error(replies[0].error)
-    for (const entry of items(replies[0])) {
-      const [slot, reply] = items(entry)
-      const stats = fields(reply)
-      const number = (name: string) => (name in stats ? Number(stats[name]) : undefined)
-      all[Number(slot)] = { keys: number('key-count') ?? 0, bytes: number('memory-bytes'), cpu: number('cpu-usec') }
-    }
+/** Returns the statistics by slot. A slot that no leader has reported is absent. */
+export async function fetchSlotStats(shards: ShardDocument[]): Promise<PartialResult<Map<number, SlotStats>>> {
+  const leaders = shards.flatMap((shard) => servingLeader(shard)?.id ?? [])
+  if (!leaders.length) throw new Error('No shard has a leader with a quorum.')
+  const result = await callOnNodes(['CLUSTER', 'SLOT-STATS', 'SLOTSRANGE', '0', String(SLOTS - 1)], leaders)
+  const all = new Map<number, SlotStats>()
+  for (const entry of result.value.flatMap(({ reply }) => items(reply))) {
+    const slot = Number(items(entry)[0])
+    const stats = fields(items(entry)[1])
+    const optional = (name: string) => (name in stats ? Number(stats[name]) : undefined)
+    all.set(slot, { slot, keys: Number(stats['key-count']), bytes: optional('memory-bytes'), cpu: optional('cpu-usec') })
   }
-  return all
+  const leaderless = shards.flatMap((shard, index) => (servingLeader(shard) ? [] : shardLetter(index)))
+  const gaps = leaderless.map((letter) => ({ reason: `shard ${letter} has no leader with a quorum` }))
+  return new PartialResult(all, [...gaps, ...result.gaps])
 }

@@ -1,10 +1,11 @@
 <!-- Cluster event log with a filter by kind. -->
 <script lang="ts">
+  import { Choice } from '../lib/choice'
   import { fetchEvents } from '../lib/events'
   import { Query } from '../lib/query.svelte'
-  import SegmentedControl from '../components/SegmentedControl.svelte'
-  import EmptyState from '../components/EmptyState.svelte'
+  import DataView from '../components/DataView.svelte'
   import EventList from '../components/EventList.svelte'
+  import SegmentedControl from '../components/SegmentedControl.svelte'
 
   const FILTERS = {
     all: () => true,
@@ -13,9 +14,8 @@
     changes: (kind: string) => ['config-changed', 'node-joined', 'node-left', 'node-moved', 'cluster-formed'].includes(kind),
   }
 
-  let kind = $state<keyof typeof FILTERS>('all')
+  const filter = new Choice('type', FILTERS)
   const query = new Query(() => fetchEvents(500), 3000)
-  const visibleEvents = $derived((query.value ?? []).filter((event) => FILTERS[kind](event.kind)))
 </script>
 
 <div class="stack">
@@ -23,11 +23,16 @@
     <h1>Events</h1>
     <SegmentedControl
       label="Event type"
-      bind:value={kind}
+      bind:value={filter.value}
       options={[['all', 'All'], ['leaders', 'Nodes and leaders'], ['slots', 'Slots'], ['changes', 'Changes']]}
     />
   </div>
   <section class="card" aria-label="Events">
-    {#if visibleEvents.length}<EventList events={visibleEvents} detailed />{:else}<EmptyState {query} text="No events of this type." />{/if}
+    <DataView data={query.data}>
+      {#snippet children(events)}
+        {const matches = $derived(events.filter((event) => FILTERS[filter.value](event.kind)))}
+        {#if matches.length}<EventList events={matches} detailed />{:else}<p class="muted">No events of this type.</p>{/if}
+      {/snippet}
+    </DataView>
   </section>
 </div>
