@@ -1,20 +1,13 @@
-// Browser test of the page of search indexes. Usage: `dashboard_indexes.js CHROMIUM URL STANDALONE_PORT`.
-//
-// Expects an empty cluster of two shards.
+// Browser test of the page of search indexes. See `dashboard_data_support.js` for the arguments.
 
 import assert from "node:assert/strict";
 
-import Redis from "ioredis";
+import { HTML, button, checkScreens, finish, intercept, logInAs } from "./dashboard_data_support.js";
+import { open, range, redis, region, shows } from "./dashboard_data_support.js";
 
-import { SCREENS, browser, check, openPage } from "./browser.js";
-
-const HTML = `<img src=x onerror="globalThis.injected=1">`;
 const INDEXES_PER_PAGE = 10;
 
-const [url, port] = process.argv.slice(3);
-const redis = new Redis(Number(port), "127.0.0.1");
 const call = (line, ...rest) => redis.call(...line.split(" "), ...rest);
-const range = (length) => Array.from({ length }, (_, index) => index);
 
 await call(
   "FT.CREATE bikes PREFIX 1 bike: SCHEMA title TEXT price NUMERIC SORTABLE" +
@@ -33,16 +26,14 @@ await call("JSON.SET order:1 $", `{"state":"paid"}`);
 await call("FT.CREATE", Buffer.from("raw\xff", "latin1"), "SCHEMA", "a", "TAG");
 for (const number of range(30)) await call(`FT.CREATE tenant:${number} PREFIX 1 t${number}: SCHEMA a TAG`);
 
-const { page, errors } = await openPage(`${url}#/indexes`, SCREENS[0]);
-const region = (name) => page.getByRole("region", { name, exact: true });
-const [list, view] = [region("Indexes"), region("Selected index")];
-const button = (parent, name) => parent.getByRole("button", { name, exact: true });
-const shows = (parent, text) => parent.getByText(text, { exact: true }).first().waitFor();
+const page = await open("indexes");
+const [list, view] = ["Indexes", "Selected index"].map((name) => region(page, name));
+const link = (parent, name) => parent.getByRole("link", { name, exact: true });
 const row = (parent, name) => parent.getByRole("row", { name });
 
 async function query(text, status) {
   await view.getByLabel("Query").fill(text);
-  await page.keyboard.press("Enter");
+  await button(view, "Search").click();
   await shows(view, status);
 }
 
@@ -57,7 +48,7 @@ await row(list, /^tenant:9 1 HASH t9:\* Ready/).waitFor();
 assert(await button(list, "Next").isDisabled());
 
 await page.getByLabel("Filter").fill("shop");
-await button(list, "bikes").click();
+await link(list, "bikes").click();
 await row(view, /^price price NUMERIC SORTABLE.* 1$/).waitFor();
 await row(view, /^embedding embedding VECTOR ALGORITHM HNSW .*DIM 2/).waitFor();
 await shows(view, "Not indexed: 1 key, such as bike:broken. Invalid numeric value: 'free'");
@@ -67,7 +58,8 @@ const keys = new Set();
 for (const number of [1, 2, 3]) {
   if (number > 1) await button(view, "Next").click();
   await shows(view, `Page ${number}`);
-  for (const key of await region("Results").locator("td:first-child").allTextContents()) keys.add(key);
+  await shows(view, "25 documents found");
+  for (const key of await region(page, "Results").locator("td:first-child").allTextContents()) keys.add(key);
 }
 assert.deepEqual(keys, new Set(range(25).map((price) => `bike:${price}`)));
 await query("@price:[1", /^Syntax error/);
@@ -76,20 +68,37 @@ await query("vélo", "1 document found");
 await shows(view, `title Vélo ${HTML}`);
 await shows(view, "embedding binary, 8 B");
 assert.equal(await page.evaluate(() => globalThis.injected), undefined);
-for (const { colorScheme, viewport } of SCREENS.toReversed()) {
-  await page.emulateMedia({ colorScheme, reducedMotion: "reduce" });
-  await page.setViewportSize(viewport);
-  await check(page, `indexes, ${colorScheme}`);
-}
+await checkScreens(page, "indexes");
 
+console.log("A result is a link to its key, and Back returns to the query");
+await link(view, "bike:7").click();
+await shows(region(page, "Selected key"), "3 fields");
+await page.goBack();
+await shows(view, "1 document found");
+assert.equal(await view.getByLabel("Query").inputValue(), "vélo");
+
+console.log("Statistics that cannot be loaded are unknown");
+const restore = await intercept(page, "FT.INFO", (route) => route.abort());
+await row(list, /^bikes 0 HASH bike:\* Unknown$/).waitFor();
+await shows(view, /^Not updated since/);
+await restore();
+
+console.log("A dropped index disappears");
 await page.getByLabel("Filter").fill("order:");
-await button(row(list, /^bikes 1 JSON/), "bikes").click();
+await link(row(list, /^bikes 1 JSON/), "bikes").click();
 await shows(view, `$ {"state":"paid"}`);
 await call("FT.DROPINDEX bikes");
 await shows(list, "No matching indexes.");
 await view.waitFor({ state: "detached" });
 
-assert.deepEqual(errors, []);
-await browser.close();
-redis.disconnect();
-console.log("passed");
+console.log("A restricted user sees only their own indexes, and is told which permission is missing");
+await logInAs(page, "shop", "~bike:* +@read +select", "indexes");
+await shows(list, "+ft._definitions");
+await redis.acl("SETUSER", "shop", "+ft._definitions", "+ft.info", "-ft.search");
+await page.reload();
+await row(list, /^bikes 0 HASH bike:\* Ready 25/).waitFor();
+assert.equal(await list.locator("tbody tr").count(), 1);
+await link(list, "bikes").click();
+await shows(view, "+ft.search");
+
+await finish();

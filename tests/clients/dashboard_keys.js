@@ -1,47 +1,40 @@
-// Browser test of the key browser and the overview.
+// Browser test of the key browser. See `dashboard_data_support.js` for the arguments.
 //
-// Usage: `dashboard_keys.js CHROMIUM URL STANDALONE_PORT SOURCE_PORT TARGET_PORT`. The last two are the cluster
-// ports of the shard with the hash tag `b`, and of the other one.
-//
-// Expects an empty cluster of two shards, with a backup and a colocation rule for the prefix `bull:`. Every
-// change that is made in the browser is verified through the standalone port.
+// Every change that is made in the browser is verified through the standalone port.
 
 import assert from "node:assert/strict";
-import { setTimeout as sleep } from "node:timers/promises";
 
-import Redis from "ioredis";
+import { check } from "./browser.js";
+import { HTML, button, bytes, checkScreens, finish, intercept, logInAs } from "./dashboard_data_support.js";
+import { open as openDashboard, range, redis, region, shows, stopDuringScan, url } from "./dashboard_data_support.js";
 
-import { SCREENS, browser, check, openPage } from "./browser.js";
-
-const HTML = `<img src=x onerror="globalThis.injected=1"><script>globalThis.injected=1</script>`;
 const EXPIRES_AT = 4_000_000_000;
 
-const [url, port, ...clusterPorts] = process.argv.slice(3);
-const redis = new Redis(Number(port), "127.0.0.1");
-const range = (length) => Array.from({ length }, (_, index) => index);
-const bytes = (text) => Buffer.from(text, "latin1");
-
-await redis.select(1);
-for (const tag of range(1000)) await redis.mset(range(1000).flatMap((index) => [`{${tag}}:${index}`, ""]));
+await redis.select(2);
+for (const tag of range(200)) await redis.mset(range(100).flatMap((index) => [`{${tag}}:${index}`, ""]));
 // These two are on different shards.
 for (const name of ["needle:{a}", "needle:{b}"]) await redis.sadd(name, "member");
+await redis.mset("cart[42]", "exact", "cart4", "glob");
+await redis.select(1);
+await redis.set("colocated", "in one slot");
 await redis.select(0);
 
-const { page, errors } = await openPage(url, SCREENS[0]);
-const region = (name) => page.getByRole("region", { name, exact: true });
-const [results, view, dialog] = [region("Search results"), region("Selected key"), page.getByRole("dialog")];
-const button = (parent, name) => parent.getByRole("button", { name, exact: true });
-const shows = (parent, text) => parent.getByText(text, { exact: true }).first().waitFor();
+const page = await openDashboard("keys");
+const [results, view] = ["Search results", "Selected key"].map((name) => region(page, name));
+const dialog = page.getByRole("dialog");
+const names = () => results.locator(".name").allTextContents();
+const loaded = (parent) => parent.getByText("Loading…").first().waitFor({ state: "detached" });
 
 async function search(pattern, status) {
   await page.getByLabel("Pattern").fill(pattern);
-  await page.keyboard.press("Enter");
-  await shows(results, status);
+  await button(page, "Search").click();
+  await view.getByText("Select a key").waitFor();
+  if (status) await shows(results, status);
 }
 
-async function open(pattern, text = /^Shard [AB]$/) {
+async function open(pattern, text = /^(Never expires|Expires in)/) {
   await search(pattern, "1 key found");
-  await results.getByRole("listitem").click();
+  await results.getByRole("link").click();
   await shows(view, text);
 }
 
@@ -62,33 +55,79 @@ async function readPages(parent, selector) {
   const texts = [];
   for (let number = 1; ; number++) {
     await shows(parent, `Page ${number}`);
+    await loaded(parent);
+    if (parent === results) await shows(results, /keys found/);
     texts.push(...(await parent.locator(selector).allTextContents()));
     if (await button(parent, "Next").isDisabled()) return texts;
     await button(parent, "Next").click();
   }
 }
 
-console.log("The overview");
-await shows(region("Endpoints"), `redis://127.0.0.1:${port}`);
-await shows(region("Colocation rules"), "bull:");
-await shows(region("Last backup"), / ago$/);
-
-console.log("A million keys: the first page needs no full scan, and a search finds each match once");
-await page.goto(`${url}#/keys`);
-await page.getByLabel("Database").selectOption({ label: "Database 1 (1,000,002 keys)" });
+console.log("The first page needs no full scan, and a search finds each match once");
+await shows(results, "0 keys found");
+await page.getByLabel("Database").selectOption({ label: "Database 2 (20,004 keys)" });
 await shows(results, /keys found so far/);
-assert.equal(await results.getByRole("listitem").count(), 50);
+const firstPage = await names();
+assert.equal(firstPage.length, 50);
+await button(results, "Next").click();
+await shows(results, "Page 2");
+await button(results, "Previous").click();
+await shows(results, "Page 1");
+assert.deepEqual(await names(), firstPage);
 await search("{1??}:7", /keys found/);
-assert.deepEqual((await readPages(results, ".name")).sort(), range(100).map((index) => `{${100 + index}}:7`));
+assert.deepEqual((await readPages(results, ".name")).sort(), (await redis.duplicate({ db: 2 }).keys("{1??}:7")).sort());
 await page.getByLabel("Pattern").fill("");
 await page.getByLabel("Type").selectOption("set");
 await shows(results, "2 keys found");
+
+console.log("The search and the selection are in the URL");
+await results.getByRole("link", { name: "needle:{a}" }).click();
+await results.getByRole("link", { name: "needle:{b}" }).click();
+await page.goBack();
+await page.reload();
+await view.getByRole("heading", { name: "needle:{a}" }).waitFor();
+await shows(results, "2 keys found");
+assert.equal(await page.getByLabel("Type").inputValue(), "set");
+await page.goto(`${url}#/keys?db=1&pattern=other&key=colocated`);
+await shows(view, "in one slot");
+await shows(results, "0 keys found");
+await page.goto(`${url}#/keys?db=2&pattern=other&key=absent`);
+await shows(view, "This key does not exist in database 2.");
+
+console.log("An exact name is found before the scan, and a stopped or failed search says so");
+await stopDuringScan(page, results, async () => {
+  await search("cart[42]");
+  await shows(results, "cart[42]");
+});
+await shows(results, "Incomplete: the search was stopped.");
+await shows(results, /found so far$/);
+let restore = await intercept(page, "SCAN", (route) => route.abort());
+await button(results, "Continue").click();
+await shows(results, /^Incomplete: the search has failed/);
+await search("none*", "The search has failed");
+await search("cart4", "1 key found");
+await search("cart[42]", "1 key found so far");
+await restore();
+await button(results, "Continue").click();
+await shows(results, "2 keys found");
+assert.deepEqual(await names(), ["cart[42]", "cart4"]);
 await page.getByLabel("Database").selectOption("0");
-await page.getByLabel("Type").selectOption("");
+
+console.log("Hash fields can be searched");
+await redis.hset("wide", [...range(3000).flatMap((index) => [`f${index}`, index]), "f[12]", "exact"]);
+await open("wide");
+for (const [pattern, expected] of [["f[12]", ["f[12]", "f1", "f2"]], ["f299?", range(10).map((index) => `f299${index}`)], ["g", []]]) {
+  await view.getByLabel("Find fields").fill(pattern);
+  await button(view, "Find").click();
+  await loaded(view);
+  assert.deepEqual(await view.locator("td:first-child .text").allTextContents(), expected);
+}
+await shows(view, "No matching fields.");
 
 console.log("Every data type is paged");
-const elements = range(600).map((index) => `e${index}`);
-await redis.hset("hash", elements.flatMap((element) => [element, "v"]));
+const elements = range(160).map((index) => `e${index}`);
+// Long elements rule out the compact encodings, which are scanned in one step.
+await redis.hset("hash", elements.flatMap((element) => [element, "v".repeat(100)]));
 await redis.rpush("list", elements);
 await redis.sadd("set", elements);
 await redis.zadd("zset", elements.flatMap((element, score) => [score, element]));
@@ -96,12 +135,18 @@ await Promise.all(elements.map((element) => redis.xadd("stream", "*", "f", eleme
 for (const [name, column] of Object.entries({ hash: 1, list: 2, set: 1, zset: 1, stream: 2 })) {
   await open(name);
   assert.deepEqual((await readPages(view, `td:nth-child(${column}) .text`)).sort(), elements.toSorted(), name);
-  await redis.del(name);
 }
+await view.getByLabel("Rows per page").selectOption("10");
+await shows(view, "Page 1");
+await loaded(view);
+assert.equal(await view.locator("tbody tr").count(), 10);
+await redis.xtrim("stream", "MAXLEN", 1);
+await button(view, "Reload").click();
+await shows(view, "1 entry");
 const long = range(30_000).join(" ");
 await redis.set("long", long);
 await open("long");
-assert(await button(view, "Edit value").isDisabled());
+await shows(view, "Values over 64.0 KiB are read-only.");
 assert.equal((await readPages(view, "pre")).join(""), long);
 
 console.log("Changes keep the TTL");
@@ -148,6 +193,7 @@ for (const [create, concurrent, action, values] of [
 ]) {
   for (const line of ["DEL", create]) await call(line);
   await open(key);
+  await button(view, action).waitFor();
   // The value changes just before the request that writes, so a check in an earlier request would miss it.
   let before;
   await page.route("**/api/run", async (route) => {
@@ -162,31 +208,11 @@ for (const [create, concurrent, action, values] of [
   assert.deepEqual(await redis.dumpBuffer(key), before, create);
 }
 
-console.log("An open key can be edited during and after the migration of its slot");
-const [source, target] = clusterPorts.map((clusterPort) => new Redis(Number(clusterPort), "127.0.0.1"));
-async function jobField(node, name) {
-  const [job = []] = await node.cluster("MIGRATION", "STATUS", "ALL");
-  return job[job.indexOf(name) + 1];
-}
-await redis.hset("{b}hash", "during", "old", "after", "old");
-// The slot needs several chunks, and the rate limit delays all but the first.
-await redis.mset(range(4000).flatMap((index) => [`{b}${index}`, "x".repeat(2000)]));
-await source.config("SET", "migration-max-bytes-per-sec", 1);
-await open("{b}hash");
-const slot = await source.cluster("KEYSLOT", "b");
-await target.cluster("MIGRATION", "IMPORT", slot, slot);
-while (!((await jobField(source, "attempt")) > 0)) await sleep(50);
-await change("Edit during", ["new"]);
-assert.equal(await source.hget("{b}hash", "during"), "new");
-await source.config("SET", "migration-max-bytes-per-sec", 0);
-for (const node of [source, target]) while ((await jobField(node, "state")) !== "moved") await sleep(50);
-await change("Edit after", ["new"]);
-assert.deepEqual(await target.hvals("{b}hash"), ["new", "new"]);
-
 console.log("A change to an expired key fails");
 for (const action of ["Edit TTL", "Edit value"]) {
   await call(`SET a EXAT ${EXPIRES_AT}`);
   await open(key);
+  await button(view, action).waitFor();
   await call("EXPIREAT 1");
   await change(action, [""], /no longer exists/);
 }
@@ -195,21 +221,17 @@ console.log("A change with an unknown outcome cannot be retried, and reloads the
 for (const fail of [
   (route) => route.abort(),
   (route) => route.fulfill({ status: 504 }),
-  (route) => route.fulfill({ body: "[" }),
-  (route) => route.fulfill({ json: [{ error: "timed out" }] }),
-  (route) => route.fulfill({ json: [{ replies: ["OK", "OK", { error: "ERR outcome unknown [OutcomeUnknown]" }] }] }),
+  (route) => route.fulfill({ json: [{ replies: [{ error: "ERR outcome unknown [OutcomeUnknown]" }] }] }),
 ]) {
   for (const line of ["DEL", "RPUSH a a a"]) await call(line);
   await open(key, "3 elements");
-  await page.route("**/api/run", (route) =>
-    route.request().postData().includes("EVAL") ? route.fetch().then(() => fail(route)) : route.continue(),
-  );
+  restore = await intercept(page, "EVAL", (route) => route.fetch().then(() => fail(route)));
   await button(view, "Delete 0").click();
   await button(dialog, "Yes, delete").click();
   await shows(dialog, /The outcome is unknown/);
   assert(await button(dialog, "Yes, delete").isDisabled());
   await shows(view, "2 elements");
-  await page.unrouteAll({ behavior: "wait" });
+  await restore();
   await button(dialog.locator("form"), "Close").click();
   assert.equal(await call("LLEN"), 2);
 }
@@ -221,7 +243,6 @@ await change("Edit TTL", ["864000"]);
 await shows(view, "Expires in 10 d");
 await change("Edit TTL", [""]);
 await button(view, "Delete key").click();
-await check(page, "confirmation");
 await button(dialog, "Cancel").click();
 assert.equal(await call("TTL"), -1);
 await change("Delete key", []);
@@ -243,6 +264,9 @@ await change("Edit value", [String.raw`\xfe\\xfe`]);
 assert.deepEqual(await redis.getBuffer(binaryName), bytes("\xfe\\xfe"));
 await change("Delete key", []);
 assert.deepEqual([await redis.get(binaryName), await redis.get(escapedName)], [null, "another key"]);
+await redis.mset("", "no name", '""', "two quotes");
+await open('""', "no name");
+await open(String.raw`\x22\x22`, "two quotes");
 
 console.log("Escapes apply only to inputs that are marked as binary");
 await call("HSET a 1");
@@ -260,32 +284,36 @@ assert.equal(await view.getByText("binary", { exact: true }).count(), 2);
 console.log("HTML is displayed as text, and a truncated element is read-only");
 await redis.hset(HTML, HTML, HTML, "long", HTML + long);
 await open("<img*");
+await view.locator("summary").click();
+await shows(view, "Truncated to 64.0 KiB, and read-only.");
 assert.equal(await page.getByText(HTML, { exact: true }).count(), 4);
 assert(await button(view, "Edit long").isDisabled());
 await change(`Edit ${HTML}`, []);
 assert.equal(await page.locator("main img, main script").count(), 0);
 assert.equal(await page.evaluate(() => globalThis.injected), undefined);
-for (const { colorScheme, viewport } of SCREENS.toReversed()) {
-  await page.emulateMedia({ colorScheme, reducedMotion: "reduce" });
-  await page.setViewportSize(viewport);
-  await check(page, `a hash, ${colorScheme}`);
-}
+await checkScreens(page, "a hash");
 
-console.log("The user's ACL applies, and need not allow CLIENT");
-await redis.set("public", "value");
-await redis.acl("SETUSER", "reader", "on", ">secret", "~public", "+@read", "+ping", "+hello", "+info", "+cluster");
-await button(page, "Log out default").click();
-await page.getByLabel("User").fill("reader");
-await page.getByLabel("Password").fill("secret");
-await button(page, "Log in").click();
-await open("long", /NOPERM/);
-await open("public", "value");
-await change("Edit value", ["other"], /NOPERM/);
-await change("Edit TTL", ["1"], /NOPERM/);
-await change("Delete key", [], /NOPERM/);
-assert.equal(await redis.get("public"), "value");
+console.log("A restricted user sees only their own keys, and is told which permission is missing");
+await redis.mset("app:1", "value", "app:2", "value");
+await redis.duplicate({ db: 1 }).set("app:3", "value");
+await logInAs(page, "reader", "~app:* +@read +select", "keys");
+await shows(results, "2 keys found");
+assert.deepEqual(await names(), ["app:1", "app:2"]);
+await search("long", "0 keys found");
+await open("app:1", "value");
+await change("Edit value", ["other"], /NOPERM.*\+set/);
+await change("Edit TTL", ["1"], /NOPERM.*\+expire/);
+await change("Delete key", [], /NOPERM.*\+unlink/);
+assert.equal(await redis.get("app:1"), "value");
+await page.goto(`${url}#/keys?key=long`);
+await shows(view, "NOPERM No permissions to access a key");
+await page.getByLabel("Database").selectOption("1");
+await shows(results, "app:3");
+assert.deepEqual(await names(), ["app:3"]);
+await redis.acl("SETUSER", "reader", "-pttl");
+await search("app:*", "TTL unknown");
+await shows(results, /^Incomplete: .*'pttl'/);
+await redis.acl("SETUSER", "reader", "-scan");
+await search("app:?", "+scan");
 
-assert.deepEqual(errors, []);
-await browser.close();
-for (const client of [redis, source, target]) client.disconnect();
-console.log("passed");
+await finish();

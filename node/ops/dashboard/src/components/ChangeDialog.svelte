@@ -1,26 +1,14 @@
 <!-- Asks for the inputs of a change to a key, or only for confirmation. Stays open if the change fails. -->
-<script module lang="ts">
-  import type { Bytes } from '../lib/bytes'
-
-  export type Change = {
-    title: string
-    /** The key or element that changes. */
-    subject: string
-    note?: string
-    /** Labels and initial values. A change without inputs is a deletion. */
-    inputs: [string, Bytes][]
-    apply: (values: Bytes[]) => Promise<unknown>
-  }
-</script>
-
 <script lang="ts">
   import { untrack } from 'svelte'
   import { asText, encodeUtf8, formatValue, unescapeBytes } from '../lib/bytes'
-  import { cluster } from '../lib/cluster.svelte'
+  import type { Change } from '../lib/key-changes'
   import { isOutcomeUnknown } from '../lib/keyspace'
+  import { user } from '../lib/user.svelte'
   import Dialog from './Dialog.svelte'
+  import ErrorMessage from './ErrorMessage.svelte'
 
-  const { change, reload, close }: { change: Change; reload: () => void; close: () => void } = $props()
+  const { change, reload, close }: { change: Change; reload: () => Promise<unknown>; close: () => void } = $props()
 
   const NUMERIC_LABELS = ['Seconds', 'Score']
 
@@ -32,14 +20,16 @@
 
   async function submit(event: SubmitEvent) {
     event.preventDefault()
-    ;[isBusy, errorMessage] = [true, '']
+    isBusy = true
+    errorMessage = ''
     try {
       await change.apply(inputs.map(({ text, isBinary }) => (isBinary ? unescapeBytes(text) : encodeUtf8(text))))
+      await reload()
       close()
     } catch (error) {
-      errorMessage = cluster.handleError(error)
+      errorMessage = user.handleError(error)
       mayBeApplied = isOutcomeUnknown(error)
-      if (mayBeApplied) reload()
+      reload()
     }
     isBusy = false
   }
@@ -63,7 +53,8 @@
       {/if}
     {/each}
     {#if change.note}<p class="muted">{change.note}</p>{/if}
-    {#if errorMessage}<p class="error" role="alert">{#if mayBeApplied}The outcome is unknown. Check the key before you repeat this change.<br />{/if}{errorMessage}</p>{/if}
+    {#if mayBeApplied}<p class="error">The outcome is unknown. Check the key before you repeat this change.</p>{/if}
+    <ErrorMessage text={errorMessage} />
     <div class="row">
       <button class={inputs.length ? 'primary' : 'danger'} disabled={isBusy || mayBeApplied}>{inputs.length ? 'Save' : 'Yes, delete'}</button>
       <button type="button" onclick={close}>{mayBeApplied ? 'Close' : 'Cancel'}</button>

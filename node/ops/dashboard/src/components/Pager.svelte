@@ -1,6 +1,6 @@
 <!-- Buttons for the previous and the next page. `page` starts at 0. -->
 <script lang="ts">
-  const { page, hasNext, isBusy, show }: { page: number; hasNext: boolean; isBusy: boolean; show: (page: number) => void } = $props()
+  const { page, hasNext, isBusy = false, show }: { page: number; hasNext: boolean; isBusy?: boolean; show: (page: number) => void } = $props()
 </script>
 
 {#if page || hasNext}

@@ -1,11 +1,15 @@
 // How the key browser reads and changes each data type. No change affects the TTL of a key or of a hash field.
 
-import type { Bytes } from './bytes'
-import { call, runOnKey, type Key } from './keyspace'
+import { compareNames, type Bytes } from './bytes'
+import { call, runCommand, SCAN_COUNT_MAX, type Key } from './keyspace'
+import type { Pattern } from './pattern'
 import { fields, items, text, type Reply } from './reply'
 
 /** The page size of a string, and the size limit for editing. The old and the new value must fit into one API request. */
 export const VALUE_BYTES_MAX = 64 << 10
+export const JSON_TYPE = 'ReJSON-RL'
+/** Bounds the work for one page of a rare pattern. The next page continues the search. */
+const SCANS_PER_PAGE_MAX = 100
 
 /** `id` identifies an element within its key. Only stream entries have `fields`. */
 export type Row = { id: Bytes; value?: Bytes; fields?: [Bytes, Bytes][] }
@@ -18,7 +22,10 @@ export type DataType = {
   /** What the length counts, in the singular and the plural. */
   unit: [string, string]
   columns: string[]
-  read: (key: Key, cursor: string, count: number, length: number) => Promise<Page>
+  /** JSON has none, because a document is read by path. */
+  read?: (key: Key, cursor: string, count: number) => Promise<Page>
+  /** Like `read`, for the elements that match. */
+  search?: (key: Key, cursor: string, count: number, pattern: Pattern) => Promise<Page>
   /** The result is falsy if the element is no longer `row`. */
   update?: (key: Key, row: Row, value: Bytes) => Promise<Reply>
   /** The result is falsy if the element is no longer `row`. */
@@ -38,23 +45,43 @@ const ZSET_REMOVE = `${IF_SCORE} redis.call('ZREM', key, id)`
 const LIST_UPDATE = `if redis.call('LINDEX', key, id) ~= old then return 0 end redis.call('LSET', key, id, new)`
 // Replaces the element with a unique marker and removes that. The first LREM fails early if the user may not run it.
 const LIST_REMOVE = `redis.call('LREM', key, 1, new) ${LIST_UPDATE} redis.call('LREM', key, 1, new)`
-const JSON_UPDATE = `if redis.call('JSON.GET', key) ~= old then return 0 end redis.call('JSON.SET', key, id, new)`
+const JSON_UPDATE = `if redis.call('JSON.GET', key, id) ~= '[' .. old .. ']' then return 0 end redis.call('JSON.SET', key, id, new)`
 
 const changeRow = (script: string, key: Key, row: Row, value: Bytes = '') =>
-  runOnKey(key, ['EVAL', `local key, id, old, new = KEYS[1], unpack(ARGV) ${script} return 1`, '1', key.name, row.id, row.value!, value])
+  runCommand(key.db, ['EVAL', `local key, id, old, new = KEYS[1], unpack(ARGV) ${script} return 1`, '1', key.name, row.id, row.value!, value])
 const pairs = (flat: Reply[]) => flat.flatMap((name, index): [Bytes, Bytes][] => (index % 2 ? [] : [[text(name), text(flat[index + 1])]]))
 
-const readByScan = (command: string, toRows: (elements: Reply[]) => Row[]): DataType['read'] => async (key, cursor, count) => {
-  for (;;) {
-    const [next, elements] = items(await call(key, command, cursor, 'COUNT', count))
-    cursor = text(next)
-    if (cursor === '0' || items(elements).length) return { rows: toRows(items(elements)), next: cursor === '0' ? null : cursor }
+const toHashRows = (elements: Reply[]): Row[] => pairs(elements).map(([id, value]) => ({ id, value }))
+const toSetRows = (members: Reply[]): Row[] => members.map((member) => ({ id: text(member) }))
+
+/** Scans until about `count` rows match. They are sorted, because a change can reorder the elements on the server. */
+const readByScan = (command: string, toRows: (elements: Reply[]) => Row[]) => async (key: Key, cursor: string, count: number, glob = '*'): Promise<Page> => {
+  const rows = new Map<Bytes, Row>()
+  let next: string | null = cursor
+  for (let step = 0; next !== null && 2 * rows.size < count && step < SCANS_PER_PAGE_MAX; step++) {
+    const scanCount = Math.min(count * 2 ** step, SCAN_COUNT_MAX)
+    const [nextCursor, elements] = items(await call(key, command, next, 'MATCH', glob, 'COUNT', scanCount))
+    for (const row of toRows(items(elements))) rows.set(row.id, row)
+    next = nextCursor === '0' ? null : text(nextCursor)
   }
+  return { rows: [...rows.values()].sort((a, b) => compareNames(a.id, b.id)), next }
+}
+const readHash = readByScan('HSCAN', toHashRows)
+
+/** The field with exactly the name of the pattern comes first. */
+async function searchHash(key: Key, cursor: string, count: number, pattern: Pattern): Promise<Page> {
+  const value = cursor === '0' ? await call(key, 'HGET', pattern.name) : null
+  const exact = value === null ? [] : [{ id: pattern.name, value: text(value) }]
+  if (pattern.isLiteral) return { rows: exact, next: null }
+  const { rows, next } = await readHash(key, cursor, count, pattern.glob)
+  return { rows: [...exact, ...rows.filter(({ id }) => id !== pattern.name)], next }
 }
 
-const readByIndex = (read: (key: Key, first: number, last: number) => Promise<Row[]>, pageSize?: number): DataType['read'] => async (key, cursor, count, length) => {
-  const end = Number(cursor) + (pageSize ?? count)
-  return { rows: await read(key, Number(cursor), end - 1), next: end < length ? String(end) : null }
+/** `last` is inclusive. One more element than the page has proves that there is a next page. */
+const readByIndex = (read: (key: Key, first: number, last: number) => Promise<Row[]>): DataType['read'] => async (key, cursor, count) => {
+  const end = Number(cursor) + count
+  const rows = await read(key, Number(cursor), end)
+  return { rows: rows.slice(0, count), next: rows.length > count ? String(end) : null }
 }
 
 /** By the name that `TYPE` returns. */
@@ -63,14 +90,19 @@ export const DATA_TYPES: Record<string, DataType> = {
     lengthCommand: 'STRLEN',
     unit: ['byte', 'bytes'],
     columns: ['Offset', 'Value'],
-    read: readByIndex(async (key, first, last) => [{ id: String(first), value: text(await call(key, 'GETRANGE', first, last)) }], VALUE_BYTES_MAX),
+    async read(key, cursor) {
+      const end = Number(cursor) + VALUE_BYTES_MAX
+      const bytes = text(await call(key, 'GETRANGE', cursor, end))
+      return { rows: [{ id: cursor, value: bytes.slice(0, VALUE_BYTES_MAX) }], next: bytes.length > VALUE_BYTES_MAX ? String(end) : null }
+    },
     update: (key, row, value) => call(key, 'SET', value, 'IFEQ', row.value!, 'KEEPTTL'),
   },
   hash: {
     lengthCommand: 'HLEN',
     unit: ['field', 'fields'],
     columns: ['Field', 'Value'],
-    read: readByScan('HSCAN', (elements) => pairs(elements).map(([id, value]) => ({ id, value }))),
+    read: readHash,
+    search: searchHash,
     update: (key, row, value) => changeRow(HASH_UPDATE, key, row, value),
     remove: (key, row) => changeRow(HASH_REMOVE, key, row),
     add: { inputs: ['Field', 'Value'], run: (key, values) => call(key, 'HSETNX', ...values) },
@@ -88,7 +120,7 @@ export const DATA_TYPES: Record<string, DataType> = {
     lengthCommand: 'SCARD',
     unit: ['member', 'members'],
     columns: ['Member'],
-    read: readByScan('SSCAN', (members) => members.map((member) => ({ id: text(member) }))),
+    read: readByScan('SSCAN', toSetRows),
     remove: (key, row) => call(key, 'SREM', row.id),
     add: { inputs: ['Member'], run: (key, values) => call(key, 'SADD', ...values) },
   },
@@ -113,11 +145,10 @@ export const DATA_TYPES: Record<string, DataType> = {
     remove: (key, row) => call(key, 'XDEL', row.id),
     add: { inputs: ['Field', 'Value'], run: (key, values) => call(key, 'XADD', '*', ...values) },
   },
-  'ReJSON-RL': {
+  [JSON_TYPE]: {
     lengthCommand: ['JSON.DEBUG', 'MEMORY'],
     unit: ['byte', 'bytes'],
     columns: ['Path', 'Value'],
-    read: async (key, _cursor, _count, length) => ({ rows: [length > VALUE_BYTES_MAX ? { id: '$' } : { id: '$', value: text(await call(key, 'JSON.GET')) }], next: null }),
     update: (key, row, value) => changeRow(JSON_UPDATE, key, row, value),
   },
   'MBbloom--': {
@@ -131,11 +162,10 @@ export const DATA_TYPES: Record<string, DataType> = {
     lengthCommand: 'FT.SUGLEN',
     unit: ['suggestion', 'suggestions'],
     columns: ['Suggestion', 'Rank'],
-    read: async (key, cursor, count, length) => {
-      const [start, end] = [Number(cursor), Number(cursor) + count]
-      const best = items(await call(key, 'FT.SUGGET', '', 'MAX', end)).slice(start)
-      return { rows: best.map((id, index) => ({ id: text(id), value: String(start + index + 1) })), next: end < length ? String(end) : null }
-    },
+    read: readByIndex(async (key, first, last) => {
+      const best = items(await call(key, 'FT.SUGGET', '', 'MAX', last + 1))
+      return best.map((id, index) => ({ id: text(id), value: String(index + 1) })).slice(first)
+    }),
     remove: (key, row) => call(key, 'FT.SUGDEL', row.id),
   },
 }

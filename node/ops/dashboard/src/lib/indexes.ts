@@ -1,14 +1,13 @@
-// Reads search indexes through the node that served this page. All arguments and string replies are `Bytes`.
+// Reads the search indexes that the user may read. All arguments and string replies are `Bytes`.
 
-import { ApiError, runBinary } from './api'
 import type { Bytes } from './bytes'
-import { cluster } from './cluster.svelte'
-import { fields, isError, items, text, throwOnError, type Reply } from './reply'
+import { runCommand, runCommands } from './keyspace'
+import { fields, isError, items, text, type Reply } from './reply'
 
 export const RESULTS_PER_PAGE = 10
 
 /** `id` identifies the index among all databases. */
-export type Index = { id: string; db: string; name: Bytes; aliases: Bytes[]; keyType: string; prefixes: Bytes[] }
+export type Index = { id: string; db: number; name: Bytes; aliases: Bytes[]; keyType: string; prefixes: Bytes[] }
 
 export type Field = { name: Bytes; source: Bytes; type: string; options: Bytes; failures: number }
 
@@ -27,36 +26,27 @@ export type IndexInfo = {
 
 export type SearchResult = { total: number; documents: { key: Bytes; score: number; content: [Bytes, Bytes][] }[] }
 
-/** Returns one reply per command, including error replies. */
-async function runInDatabase(db: string, commands: Bytes[][]): Promise<Reply[]> {
-  const setup = db === '0' ? [] : [['SELECT', db]]
-  const [result] = await runBinary([...setup, ...commands], cluster.status!.local_node)
-  if (!result || result.error) throw new ApiError('unreachable', result?.error ?? 'This node has left the cluster.')
-  throwOnError(result.replies.splice(0, setup.length))
-  return result.replies
-}
-
-const call = async (db: string, ...command: Bytes[]) => throwOnError(await runInDatabase(db, [command]))[0]!
-
 export async function fetchIndexes(): Promise<Index[]> {
-  return items(await call('0', 'FT._DEFINITIONS')).map((definition) => {
+  return items(await runCommand(0, ['FT._DEFINITIONS'])).map((definition) => {
     const [db, args, aliases] = items(definition)
     // The arguments are canonical: `name ON type PREFIX count prefix…`.
     const [name = '', , keyType = '', , count, ...rest] = items(args).map(text)
-    return { id: `${db}:${name}`, db: text(db), name, aliases: items(aliases).map(text), keyType, prefixes: rest.slice(0, Number(count)) }
+    return { id: `${db}:${name}`, db: Number(db), name, aliases: items(aliases).map(text), keyType, prefixes: rest.slice(0, Number(count)) }
   })
 }
 
 /** Returns the `FT.INFO` of each index, or its error message, by ID. */
-export async function fetchInfo(indexes: Index[]): Promise<Map<string, IndexInfo | string>> {
+export async function fetchInfos(indexes: Index[]): Promise<Map<string, IndexInfo | string>> {
   const infos = new Map<string, IndexInfo | string>()
   for (const db of new Set(indexes.map((index) => index.db))) {
     const group = indexes.filter((index) => index.db === db)
-    const replies = await runInDatabase(db, group.map(({ name }) => ['FT.INFO', name]))
+    const replies = await runCommands(db, group.map(({ name }) => ['FT.INFO', name]))
     replies.forEach((reply, position) => infos.set(group[position]!.id, isError(reply) ? reply.error : parseInfo(reply)))
   }
   return infos
 }
+
+export const fetchInfo = async ({ db, name }: Index): Promise<IndexInfo> => parseInfo(await runCommand(db, ['FT.INFO', name]))
 
 function parseInfo(reply: Reply): IndexInfo {
   const info = fields(reply)
@@ -81,7 +71,7 @@ function parseInfo(reply: Reply): IndexInfo {
 /** `page` starts at 0. */
 export async function search({ db, name }: Index, query: Bytes, page: number): Promise<SearchResult> {
   const limit = [page * RESULTS_PER_PAGE, RESULTS_PER_PAGE].map(String)
-  const reply = fields(await call(db, 'FT.SEARCH', name, query, 'WITHSCORES', 'LIMIT', ...limit, 'DIALECT', '2'))
+  const reply = fields(await runCommand(db, ['FT.SEARCH', name, query, 'WITHSCORES', 'LIMIT', ...limit, 'DIALECT', '2']))
   const documents = items(reply.results).map(fields).map(({ id, score, extra_attributes }) => {
     const content = Object.entries(fields(extra_attributes)).map(([name, value]): [Bytes, Bytes] => [name, text(value)])
     return { key: text(id), score: Number(score), content }

@@ -1,84 +1,138 @@
-// One search for keys on all shards. It scans only as far as the requested page needs.
+// One search for keys in a database. It scans only as far as the requested page needs.
 
-import { unescapeBytes, type Bytes } from './bytes'
-import { cluster } from './cluster.svelte'
-import { runOnShard, type Key } from './keyspace'
-import { isError, items, text, throwOnError } from './reply'
+import { compareNames, encodeUtf8, type Bytes } from './bytes'
+import type { Data } from './data'
+import { fetchFacts, isCommandDenied, isKeyDenied, runCommands, SCAN_COUNT_MAX, scanKeys, type KeyFacts } from './keyspace'
+import { parsePattern } from './pattern'
+import { isError, text } from './reply'
+import { user } from './user.svelte'
 
-export const KEYS_PER_PAGE = 50
-/** `COUNT` doubles up to this limit while a page is not full. It bounds how long one `SCAN` occupies a node. */
-const SCAN_COUNT_MAX = 5000
+const KEYS_PER_PAGE = 50
+const NAMES_PER_CHECK = 500
+/** A long search displays what it has found at this interval. */
+const DISPLAY_INTERVAL_MS = 1000
 
-/** `type` is empty if it could not be read, and `none` if the key no longer exists. */
-export type ListedKey = Key & { type: string; ttlMs: number }
+export type ListedKey = KeyFacts & { name: Bytes }
 
 export class KeySearch {
   page = $state(0)
-  rows = $state.raw<ListedKey[]>([])
+  /** The keys of `page`. */
+  data = $state.raw<Data<ListedKey[]>>({ state: 'loading' })
   foundCount = $state(0)
   /** An estimate of the keys examined so far. */
   scannedCount = $state(0)
   isComplete = $state(false)
   isBusy = $state(false)
-  /** The failures of the last `show`, by shard ID. The next one retries these shards. */
-  errors = $state<Record<string, string>>({})
-  #isStopped = false
-  /** By name, because `SCAN` may return a key twice. */
-  #found = new Map<Bytes, Key>()
-  /** The cursors of the unfinished shards. */
-  #cursors: Map<string, string>
-  #db: string
+  readonly hasNext = $derived(this.foundCount > (this.page + 1) * KEYS_PER_PAGE)
+
+  #db: number
+  #type: string
   #filter: Bytes[]
+  #isStopped = false
+  /** Null when there is nothing more to scan. */
+  #cursor: string | null
+  /** The pattern as a name, until it has been looked up. */
+  #exactName: Bytes | null
+  /** Names from `SCAN`, which may be outside the user's patterns. */
+  #unchecked: Bytes[] = []
+  /** A set, because `SCAN` may return a key twice. */
+  // eslint-disable-next-line svelte/prefer-svelte-reactivity -- Only `data` is displayed.
+  #found = new Set<Bytes>()
+  /** The names of `#found` that have a position in the list. It never changes. */
+  #listed: Bytes[] = []
 
   /** An empty `pattern` or `type` matches all keys. */
-  constructor(db: string, pattern: string, type: string) {
+  constructor(db: number, pattern: string, type: string) {
+    const { name, glob, isLiteral } = parsePattern(pattern || '*')
     this.#db = db
-    this.#filter = ['MATCH', unescapeBytes(pattern || '*', '\\'), ...(type ? ['TYPE', type] : [])]
-    this.#cursors = new Map(cluster.status!.shards.filter((shard) => shard.slot_count).map(({ id }) => [id, '0']))
+    this.#type = type
+    this.#filter = ['MATCH', glob, ...(type ? ['TYPE', encodeUtf8(type)] : [])]
+    this.#cursor = isLiteral ? null : '0'
+    this.#exactName = pattern ? name : null
   }
 
-  stop = () => void (this.#isStopped = true)
+  stop = (): void => {
+    this.#isStopped = true
+  }
 
-  async show(page = this.page) {
+  /** Also continues a search that has stopped or failed. */
+  async show(page = this.page): Promise<void> {
     if (this.isBusy) return
-    ;[this.isBusy, this.#isStopped, this.errors] = [true, false, {}]
-    const end = (page + 1) * KEYS_PER_PAGE
-    // One more key proves that there is a next page.
-    await this.#onShards(this.#cursors.keys(), (shard) => this.#scan(shard, end + 1))
-    const rows = [...this.#found.values()].slice(end - KEYS_PER_PAGE, end).map((key) => ({ ...key, type: '', ttlMs: -1 }))
-    await this.#onShards(new Set(rows.map((row) => row.shard)), (shard) => this.#describe(shard, rows.filter((row) => row.shard === shard)))
-    this.rows = rows.sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }))
-    ;[this.page, this.isComplete, this.isBusy] = [page, !this.#cursors.size, false]
+    this.isBusy = true
+    this.#isStopped = false
+    try {
+      await this.#fill(page)
+      await this.#display(page, this.#needsMore(page) ? 'the search was stopped.' : '')
+    } catch (error) {
+      const message = user.handleError(error)
+      if (this.#found.size) await this.#display(page, `the search has failed. ${message}`)
+      else this.data = { state: 'failed', error: message }
+    }
+    this.isComplete = this.#isExhausted()
+    this.isBusy = false
   }
 
   /** Replaces the listed type and TTL of a key with newer ones. */
-  update(key: ListedKey) {
-    this.rows = this.rows.map((row) => (row.db === key.db && row.name === key.name ? key : row))
+  update(key: ListedKey): void {
+    if ('value' in this.data) this.data = { ...this.data, value: this.data.value.map((row) => (row.name === key.name ? key : row)) }
   }
 
-  #onShards(shards: Iterable<string>, task: (shard: string) => Promise<void>) {
-    return Promise.all([...shards].map((shard) => task(shard).catch((error) => (this.errors[shard] = cluster.handleError(error)))))
-  }
+  #isExhausted = (): boolean => this.#exactName === null && this.#cursor === null && !this.#unchecked.length
 
-  async #scan(shard: string, wanted: number) {
+  /** One more key than the page needs proves that there is a next page. */
+  #needsMore = (page: number): boolean => !this.#isExhausted() && this.#found.size <= (page + 1) * KEYS_PER_PAGE
+
+  async #fill(page: number): Promise<void> {
+    if (this.#exactName !== null) {
+      await this.#addPermitted([this.#exactName])
+      this.#exactName = null
+      if (this.#found.size && this.#needsMore(page)) await this.#display(page)
+    }
     let count = KEYS_PER_PAGE
-    while (this.#cursors.has(shard) && this.#found.size < wanted && !this.#isStopped) {
-      const command = ['SCAN', this.#cursors.get(shard)!, 'COUNT', String(count), ...this.#filter]
-      const [cursor, names] = items(throwOnError(await runOnShard(shard, this.#db, [command]))[0])
-      for (const name of items(names).map(text)) this.#found.set(name, { db: this.#db, name, shard })
-      if (cursor === '0') this.#cursors.delete(shard)
-      else this.#cursors.set(shard, text(cursor))
-      this.foundCount = this.#found.size
-      this.scannedCount += count
-      count = Math.min(2 * count, SCAN_COUNT_MAX)
+    let displayedAt = Date.now()
+    while (this.#needsMore(page) && !this.#isStopped) {
+      if (this.#found.size > this.#listed.length && Date.now() - displayedAt > DISPLAY_INTERVAL_MS) {
+        await this.#display(page)
+        displayedAt = Date.now()
+      }
+      if (this.#unchecked.length) {
+        await this.#addPermitted(this.#unchecked.slice(0, NAMES_PER_CHECK))
+        this.#unchecked.splice(0, NAMES_PER_CHECK)
+      } else {
+        const { names, next } = await scanKeys(this.#db, this.#cursor!, count, this.#filter)
+        this.#unchecked = names
+        this.#cursor = next
+        this.scannedCount += count
+        count = Math.min(2 * count, SCAN_COUNT_MAX)
+      }
     }
   }
 
-  async #describe(shard: string, rows: ListedKey[]) {
-    const replies = await runOnShard(shard, this.#db, rows.flatMap(({ name }) => [['TYPE', name], ['PTTL', name]]))
-    for (const row of rows) {
-      const [type, ttl] = replies.splice(0, 2)
-      if (!isError(type)) Object.assign(row, { type: text(type), ttlMs: Number(ttl) })
+  /** Adds the keys that exist, have the requested type and are within the user's patterns. */
+  async #addPermitted(names: Bytes[]): Promise<void> {
+    const types = await runCommands(this.#db, names.map((name) => ['TYPE', name]))
+    for (const [index, name] of names.entries()) {
+      const type = types[index]
+      if (isKeyDenied(type)) continue
+      // After any other error, only SCAN shows that the key exists.
+      if (isCommandDenied(type) || (isError(type) && name === this.#exactName)) throw new Error(text(type))
+      const isMatch = this.#type ? text(type) === this.#type : text(type) !== 'none'
+      if (isMatch || isError(type)) this.#found.add(name)
     }
+    this.foundCount = this.#found.size
+  }
+
+  /** `interruption` tells why the page may lack keys. */
+  async #display(page: number, interruption = ''): Promise<void> {
+    const unlisted = [...this.#found].slice(this.#listed.length)
+    this.#listed.push(...unlisted.sort(compareNames))
+    const names = this.#listed.slice(page * KEYS_PER_PAGE, (page + 1) * KEYS_PER_PAGE)
+    const facts = await fetchFacts(this.#db, names).catch((error: unknown) => names.map((): KeyFacts => ({ error: user.handleError(error) })))
+    const rows = names.map((name, index) => ({ name, ...facts[index] }))
+    const factsError = facts.find(({ error }) => error)?.error
+    const reasons = [interruption, factsError ? `some types or TTLs are unknown. ${factsError}` : '']
+    const gaps = reasons.filter(Boolean).map((reason) => ({ reason }))
+    this.page = page
+    this.data = gaps.length ? { state: 'partial', value: rows, gaps } : { state: 'current', value: rows }
   }
 }

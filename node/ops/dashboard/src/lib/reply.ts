@@ -44,28 +44,3 @@ export function throwOnError(replies: Reply[]): Reply[] {
   if (failure) throw new Error(failure.error)
   return replies
 }
-
-/** Formats a reply like `redis-cli`. */
-export function formatReply(reply: Reply, indent = ''): string {
-  if (reply === null) return '(nil)'
-  if (typeof reply === 'number') return `(integer) ${reply}`
-  if (typeof reply === 'boolean') return `(${reply})`
-  if (typeof reply === 'string') return reply.includes('\n') ? reply : JSON.stringify(reply)
-  if (Array.isArray(reply)) {
-    if (!reply.length) return '(empty array)'
-    const width = String(reply.length).length
-    const line = (item: Reply, index: number) => {
-      const prefix = `${String(index + 1).padStart(width)}) `
-      return prefix + formatReply(item, indent + ' '.repeat(prefix.length))
-    }
-    return reply.map(line).join('\n' + indent)
-  }
-  if ('status' in reply) return reply.status
-  if ('error' in reply) return `(error) ${reply.error}`
-  if (!reply.map.length) return '(empty map)'
-  const line = ([name, value]: [Reply, Reply], index: number) => {
-    const prefix = `${index + 1}# `
-    return `${prefix}${formatReply(name)} => ${formatReply(value, indent + ' '.repeat(prefix.length))}`
-  }
-  return reply.map.map(line).join('\n' + indent)
-}
