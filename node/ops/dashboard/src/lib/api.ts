@@ -1,7 +1,17 @@
 // Client for the admin API of the node that served this page. Commands run as the logged-in user.
 
+import type { ConsoleRequest, ConsoleResponse, DirectiveGroup, Login, NodeReplies, OperateRequest, Outcome, RunRequest, SessionDocument, Status } from './api-types'
 import type { Bytes } from './bytes'
-import type { Reply } from './reply'
+import { PartialResult, type Gap } from './data'
+import { isError, throwOnError, type Reply } from './reply'
+
+/** How long the server may take for commands, unless the caller needs more. */
+const COMMAND_TIMEOUT_MS = 5000
+/** Added to the server's own time limit, so that its error arrives first. */
+const TRANSFER_TIMEOUT_MS = 3000
+/** The longest time limit of the server. */
+const OPERATION_TIMEOUT_MS = 60_000
+const SESSION_STORAGE_KEY = 'quoris-session'
 
 /** A failed API request. */
 export class ApiError extends Error {
@@ -14,119 +24,73 @@ export class ApiError extends Error {
   }
 }
 
-/** The replies of one node, or the error that prevented them. */
-export type NodeResult = { id: string; error?: string; replies: Reply[] }
-
-export type Job = {
-  id: string
-  slots: [number, number][]
-  source: string
-  dest: string
-  state: 'streaming' | 'sealed' | 'paused' | 'moved' | 'cancelled'
-  attempt: number
-  keys_total: number
-  keys_sent: number
-  bytes_sent: number
-  bytes_per_second: number
-  started_ms: number
-  ended_ms: number
-  last_error: string
-}
-
-export type Finding = {
-  severity: 'advice' | 'degraded' | 'broken'
-  text: string
-  explanation: string
-  command: string | null
-}
-
-export type Node = {
-  id: string
-  address: string
-  role: 'leader' | 'follower'
-  reachable: boolean
-  error: string | null
-  version: string | null
-  keys: number | null
-  memory_bytes: number | null
-  zone: string
-  health: string
-  lag_entries: number | null
-}
-
-export type Shard = { id: string; slots: [number, number][]; slot_count: number; nodes: Node[] }
-
-/** The output of `cluster-cli status --json`, plus the `INFO` fields of each node. */
-export type ClusterStatus = {
-  state: 'ok' | 'degraded' | 'broken'
-  epoch: number
-  keys: number
-  shards: Shard[]
-  jobs: Job[]
-  findings: Finding[]
-  info: Record<string, Record<string, string>>
-  /** The node that served this status. */
-  local_node: string
-}
-
-/** Directives by group. Each has a name, its row in the configuration reference, whether it is node-specific, and whether the cluster stores it. */
-export type Directives = [string, [string, [string, string, string, string, string], boolean, boolean][]][]
-
-const SESSION_STORAGE_KEY = 'quoris-session'
-
+/** The login of this browser tab. It survives a reload. */
 export const session = {
-  get: () => sessionStorage.getItem(SESSION_STORAGE_KEY),
-  set: (id: string) => sessionStorage.setItem(SESSION_STORAGE_KEY, id),
-  clear: () => sessionStorage.removeItem(SESSION_STORAGE_KEY),
+  get: (): SessionDocument | null => JSON.parse(sessionStorage.getItem(SESSION_STORAGE_KEY) ?? 'null'),
+  set: (value: SessionDocument): void => sessionStorage.setItem(SESSION_STORAGE_KEY, JSON.stringify(value)),
+  clear: (): void => sessionStorage.removeItem(SESSION_STORAGE_KEY),
 }
 
-async function post<T>(path: string, body: unknown = {}): Promise<T> {
-  let response: Response
-  try {
-    response = await fetch(`/api/${path}`, {
-      method: 'POST',
-      headers: { 'content-type': 'application/json', 'quoris-session': session.get() ?? '' },
-      body: JSON.stringify(body),
+async function post<T>(path: string, body: unknown = {}, timeoutMs = COMMAND_TIMEOUT_MS): Promise<T> {
+  const signal = AbortSignal.timeout(timeoutMs + TRANSFER_TIMEOUT_MS)
+  const headers = { 'content-type': 'application/json', 'quoris-session': session.get()?.session ?? '' }
+  const request = { method: 'POST', headers, body: JSON.stringify(body), signal }
+  const [response, json] = await fetch(`/api/${path}`, request)
+    .then(async (response) => [response, await response.json()] as const)
+    .catch(() => {
+      throw new ApiError('unreachable', signal.aborted ? 'This node is not responding.' : 'This node is unreachable.')
     })
-  } catch {
-    throw new ApiError('unreachable', 'This node is unreachable.')
-  }
-  const json = await response.json().catch(() => {
-    if (response.ok) throw new ApiError('unreachable', 'The response is incomplete.')
-    return { error: response.statusText }
-  })
   if (response.ok) return json
-  const kind = response.status === 401 ? 'session' : response.status >= 500 ? 'unreachable' : 'rejected'
-  throw new ApiError(kind, json.error)
+  throw new ApiError(response.status === 401 ? 'session' : response.status >= 500 ? 'unreachable' : 'rejected', json.error)
 }
 
-/** Logs in and returns the user name. Omit the password if the cluster requires none. */
-export async function login(user?: string, password?: string): Promise<string> {
-  const json = await post<{ session: string; user: string }>('login', { user, password })
-  session.set(json.session)
-  return json.user
+/** Omit the password if the cluster requires none. */
+export const login = (request: Login): Promise<SessionDocument> => post('login', request)
+export const logout = (): Promise<null> => post('logout')
+export const fetchStatus = (): Promise<Status> => post('status')
+export const fetchDirectives = (): Promise<DirectiveGroup[]> => post('directives')
+export const runLine = (request: ConsoleRequest): Promise<ConsoleResponse> => post('console', request, OPERATION_TIMEOUT_MS)
+export const operate = (request: OperateRequest): Promise<Outcome> => post('operate', request, OPERATION_TIMEOUT_MS)
+
+const run = (request: RunRequest, timeoutMs = COMMAND_TIMEOUT_MS): Promise<NodeReplies<Reply>[]> =>
+  post('run', { ...request, timeout_ms: timeoutMs }, timeoutMs)
+
+/**
+ * Runs data commands in a database, as on the standalone port and without affecting eviction.
+ * Arguments and string replies are `Bytes`. Returns one reply per command, including error replies.
+ */
+export async function runInDatabase(db: number, commands: Bytes[][], timeoutMs?: number): Promise<Reply[]> {
+  const [result] = await run({ db, commands, encoding: 'latin1' }, timeoutMs)
+  return result!.replies
 }
 
-export async function logout() {
-  await post('logout').catch(() => {})
-  session.clear()
+/** Like `runInDatabase` for one command. Throws on an error reply. */
+export const callInDatabase = async (db: number, command: Bytes[], timeoutMs?: number): Promise<Reply> =>
+  throwOnError(await runInDatabase(db, [command], timeoutMs))[0]!
+
+/** Runs a server command as on the standalone port, or on the cluster port of `node`. Throws on an error reply. */
+export async function call(command: string[], node?: string, timeoutMs?: number): Promise<Reply> {
+  const [result] = await run({ commands: [command], nodes: node ? [node] : [] }, timeoutMs)
+  if (!result) throw new ApiError('rejected', 'The node is not a member of this cluster.')
+  if (result.error) throw new ApiError('unreachable', result.error)
+  return throwOnError(result.replies)[0]!
 }
 
-export const fetchStatus = () => post<ClusterStatus>('status')
-export const fetchDirectives = () => post<Directives>('directives')
+/** The reply of one node. */
+export type NodeReply = { node: string; reply: Reply }
 
-/** Runs commands on the nodes with the given IDs. `['*']` selects all nodes, `[]` the node that served this page. */
-export const run = (commands: string[][], nodes: string[] = [], timeoutMs?: number) =>
-  post<NodeResult[]>('run', { commands, nodes, timeout_ms: timeoutMs })
-
-/** Like `run` on one node, but arguments and string replies are `Bytes`. */
-export const runBinary = (commands: Bytes[][], node: string) => post<NodeResult[]>('run', { commands, nodes: [node], encoding: 'latin1' })
-
-/** Runs one command on one node and returns its reply. Throws `ApiError` on an error reply or if the node is unreachable. */
-export async function runOne(command: string[], node?: string, timeoutMs?: number): Promise<Reply> {
-  const [result] = await run([command], node ? [node] : [], timeoutMs)
-  if (!result || result.error) throw new ApiError('unreachable', result?.error ?? 'The node is not a member of this cluster.')
-  const reply = result.replies[0]!
-  if (reply !== null && typeof reply === 'object' && 'error' in reply) throw new ApiError('rejected', reply.error)
-  return reply
+/**
+ * Runs a command on the cluster port of all nodes, or of the given ones. A node that fails or
+ * returns an error is a gap in the result. Throws if no node has a reply.
+ */
+export async function callOnNodes(command: string[], nodes: string[] = ['*']): Promise<PartialResult<NodeReply[]>> {
+  const replies: NodeReply[] = []
+  const gaps: Gap[] = []
+  for (const { id, error, replies: [reply = null] } of nodes.length ? await run({ commands: [command], nodes }) : []) {
+    const reason = error ?? (isError(reply) ? reply.error : null)
+    if (reason === null) replies.push({ node: id, reply })
+    else gaps.push({ node: id, reason })
+  }
+  if (!replies.length) throw new Error(gaps[0]?.reason ?? 'No node can be asked.')
+  return new PartialResult(replies, gaps)
 }
