@@ -53,7 +53,7 @@ train() { # SHARDS REPLICAS PORT...
 }
 
 build '["-Cprofile-generate"]'
-rm -rf "$out"/{bin,counts,data}
+rm -rf "${out:?}"/{bin,counts,data}
 export LLVM_PROFILE_FILE=$out/counts/%p.profraw
 train 1 0 $cluster_port $standalone_port
 train 1 2 $standalone_port $((standalone_port + 1))

@@ -251,9 +251,9 @@ fn format_table(rows: &[Row]) -> String {
     let has_limit = rows.iter().any(|row| row.limit.is_some());
     let (limit_title, limit_rule) = if has_limit { (" of the limit |", "---|") } else { ("", "") };
     let mut table = format!(
-        "| case | {quoris} req/s | {redis} req/s | {valkey} req/s | ratio to {redis} | ratio to the \
-         faster peer |{limit_title} CPU/req (µs) | p99 (µs) |\n\
-         |---|---|---|---|---|---|{limit_rule}---|---|\n"
+        "| case | {quoris} req/s | {redis} req/s | {valkey} req/s | ratio |{limit_title} \
+         CPU/req (µs) | p99 (µs) |\n\
+         |---|---|---|---|---|{limit_rule}---|---|\n"
     );
     for Row { case, summaries, limit } in rows {
         let [quoris, redis, valkey] = summaries.map(|summary| summary.rate);
@@ -262,8 +262,7 @@ fn format_table(rows: &[Row]) -> String {
         let p99 = summaries.map(|it| it.p99.as_micros().to_string()).join(" / ");
         let _ = writeln!(
             table,
-            "| {case} | {quoris:.0} | {redis:.0} | {valkey:.0} | {:.2}× | **{:.2}×** |{} {cpu} | {p99} |",
-            quoris / redis,
+            "| {case} | {quoris:.0} | {redis:.0} | {valkey:.0} | **{:.2}×** |{} {cpu} | {p99} |",
             quoris / redis.max(valkey),
             share.unwrap_or_default(),
         );

@@ -38,11 +38,6 @@ pub fn run(options: BenchOptions, filter: &str) -> Result<()> {
         Case { name: "small", data_sets: small, keys_per_data_set: 200_000 / divisor },
         Case { name: "large", data_sets: large, keys_per_data_set: 2 },
     ];
-    report!("## Copying data\n");
-    report!(
-        "The suite `transfer` times `cluster-cli` with three shards of one node, and the full \
-         resync of a Redis replica.\n"
-    );
     report!("| keys | `import` | `backup` | `restore` | `export` | resync |");
     report!("|---|---|---|---|---|---|");
     for case in cases.iter().filter(|case| filter::selects(filter, case.name)) {
