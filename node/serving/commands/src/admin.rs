@@ -8,7 +8,7 @@ use quoris_engine::Args;
 use quoris_gateway::acl::Reason;
 use quoris_gateway::users::User;
 use quoris_gateway::{RelayedPeer, Security, host_and_port};
-use quoris_resp::Span;
+use quoris_resp::split_words;
 use quoris_topology::Node;
 use quoris_topology::health::NodeHealth;
 
@@ -99,9 +99,15 @@ impl Server {
     }
 
     fn may_run_info(&self, user: &User) -> bool {
-        let spans = [Span { start: 0, len: INFO.len() as u32 }];
-        let request = Args::new(INFO, &spans);
-        let entry = self.gateway.registry.find(&request).expect("INFO is registered");
+        self.may_run(user, INFO)
+    }
+
+    /// Whether `user` may run the command `line`. A denial is not logged.
+    pub(crate) fn may_run(&self, user: &User, line: &[u8]) -> bool {
+        let (mut spans, mut bytes) = (Vec::new(), Vec::new());
+        split_words(line, &mut spans, &mut bytes).expect("the line has no quotes");
+        let request = Args::new(&bytes, &spans);
+        let entry = self.gateway.registry.find(&request).expect("the command is registered");
         user.permissions.check((entry.command_index, entry.command), &request).is_ok()
     }
 

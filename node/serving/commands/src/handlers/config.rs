@@ -52,6 +52,7 @@ const GET: NodeCommand = NodeCommand::infallible(
     subcommand_spec("get", "2.0.0", "Returns directives by name or pattern.")
         .sub_args(&[string("parameter").multiple()])
         .complexity("O(N) when N is the number of configuration parameters provided")
+        .redis_difference("Omits secrets unless the user may run `CONFIG SET`.")
         .traits(Traits::DASHBOARD_POLL),
     get,
 )
@@ -133,7 +134,7 @@ fn get(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
     }
     let patterns: Vec<_> = args.from(2).map(quoris_resp::excerpt).collect();
     let mut directives = cx.gateway.config.borrow().get(patterns.iter().map(AsRef::as_ref));
-    if cx.gateway.acl.is_unconfirmed(cx.session) && !cx.gateway.cluster.view.is_single_node() {
+    if !may_read_secrets(cx) {
         directives
             .retain(|(name, _)| quoris_config::table::lookup(name).is_some_and(|it| !it.sensitive));
     }
@@ -142,6 +143,17 @@ fn get(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
     }
+}
+
+/// `requirepass` would give any user the permissions of the default user, so it takes one who could
+/// also change it.
+fn may_read_secrets(cx: &NodeCx<'_>) -> bool {
+    let acl = &cx.gateway.acl;
+    let may_be_revoked =
+        acl.is_unconfirmed(cx.session) && !cx.gateway.cluster.view.is_single_node();
+    let user = acl.get(&cx.session.auth.user_name());
+    !may_be_revoked
+        && user.is_some_and(|user| cx.server.may_run(&user, b"config set requirepass x"))
 }
 
 fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
