@@ -161,7 +161,8 @@ fn commands_cover_all_shards_without_a_standalone_port() {
     assert_eq!(response[0]["replies"], json!([ok, ["1", "2"], 2, ok]));
     for address in cluster.addresses() {
         wait::until("the node has the setting", || {
-            query_text(address, "CONFIG GET slowlog-max-len").contains('7').then_some(())
+            let reply = query(address, "CONFIG GET slowlog-max-len").ok()?;
+            (reply.as_slice()?[1].as_str() == Some("7")).then_some(())
         });
     }
 }
@@ -180,6 +181,21 @@ fn status_names_a_missing_permission() {
     assert_eq!(query_text(node.address(), "ACL SETUSER ann +cluster|health"), "OK");
     let (_, status) = http::post_api(admin_port, "status", &session, &json!({}));
     assert_eq!(status["jobs_error"], denied("cluster|migration"), "{status}");
+}
+
+#[test]
+fn reading_the_configuration_does_not_reveal_the_password() {
+    let (node, admin_port) = start_node();
+    for line in ["ACL SETUSER ann on >secret +config|get", "CONFIG SET requirepass word"] {
+        assert_eq!(query_text(node.address(), line), "OK");
+    }
+    let request = json!({"commands": [["CONFIG", "GET", "requirepass"]]});
+    for (user, password, expected) in
+        [("ann", "secret", json!([])), ("default", "word", json!([["requirepass", "word"]]))]
+    {
+        let session = login(admin_port, &json!({"user": user, "password": password}));
+        assert_eq!(run_commands(admin_port, &session, &request)[0]["replies"][0]["map"], expected);
+    }
 }
 
 #[test]

@@ -38,7 +38,8 @@ const CHUNK_BYTES_MAX: usize = 64 << 10;
 pub(crate) fn start_tasks(gateway: &Rc<Gateway>, tasks: &mut JoinSet<()>) {
     tasks.spawn_boxed(inbound::expire_sessions(Rc::clone(gateway)));
     tasks.spawn_boxed(participant::resolve_overdue(Rc::clone(gateway)));
-    if gateway.ports.get().main_standalone() != 0 {
+    // The dashboard is a standalone client too.
+    if gateway.ports.get().main_standalone() != 0 || gateway.config.borrow().admin_port() != 0 {
         tasks.spawn_boxed(coordinator::run(Rc::clone(gateway)));
         tasks.spawn_boxed(outbound::maintain_streams(Rc::clone(gateway)));
         tasks.spawn_boxed(outbound::retry_held_clients(Rc::clone(gateway)));
