@@ -5,6 +5,7 @@
 // the second one, and after `failure shown` it restarts that node.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 
 import { SCREENS, browser, check, openPage } from "./browser.js";
@@ -14,9 +15,8 @@ import {
 } from "./dashboard_support.js";
 
 /** The role of the manual. */
-const READ_ONLY_RULES = `%R~* +@read +ping +select +info +command +client|list +client|no-touch +config|get
-  +commandlog|get +ft._definitions +cluster|myid +cluster|shards +cluster|info +cluster|health +cluster|events
-  +cluster|samples +cluster|slot-stats +cluster|colocation +cluster|backups`.split(/\s+/);
+const MANUAL = readFileSync(new URL("../../docs/monitoring.md", import.meta.url), "utf8");
+const READ_ONLY_RULES = /ACL SETROLE read-only (.*?)\nOK/s.exec(MANUAL)[1].replace(/['\\]/g, "").split(/\s+/);
 
 const OPERATOR_PAGES = {
   Overview: "No backup is recorded",
@@ -173,7 +173,7 @@ assert.equal(await infoField(nodes[follower], "quoris_draining"), "0");
 await page.keyboard.press("Escape");
 await logOut(page);
 
-console.log("A restricted user is told which permission is missing");
+console.log("A restricted user sees which permission is missing");
 await logIn(page, "app", "app");
 for (const [title, rule] of Object.entries({
   Overview: "+cluster|events",
@@ -198,7 +198,7 @@ console.log("A deleted user returns to the login form");
 await nodes[0].acl("DELUSER", "app");
 await shows(page, "Your session has expired");
 
-console.log("A new password is masked, and requires a new login");
+console.log("A new password is hidden, and requires a new login");
 await logIn(page, "default", password);
 const row = await editDirective(page, "requirepass");
 await row.getByLabel("New value of requirepass").fill("new secret");
@@ -210,10 +210,10 @@ await button(row, "Set on all nodes").click();
 await logIn(page, "default", "new secret");
 for (const node of nodes) await eventually(() => node.auth("new secret"));
 await button(await editDirective(page, "requirepass"), "Cancel").click();
-await shows(row, "••••••");
+await shows(row, "hidden");
 assert(!(await page.content()).includes("new secret"));
 await confirm(await editDirective(page, "requirepass"), "Remove");
-await shows(row, '""');
+await shows(row, "hidden");
 await eventually(async () => assert.match(String(await nodes[0].acl("LIST")), /user default on [^,]*nopass/));
 
 assert.deepEqual(errors, []);

@@ -83,7 +83,7 @@ for (const [column, first] of [[/^Frequency/, "hot"], [/^Size/, "queue:large"]])
   assert.equal((await readTable(keys))[0][0], first);
 }
 
-console.log("A restricted user sees only their own keys, and is told which permission is missing");
+console.log("A restricted user sees only their own keys, and which permission is missing");
 await logInAs(page, "worker", "~queue:* ~bull:* +@read +select", "big-keys");
 await scan("2 keys measured");
 assert.deepEqual((await readTable(keys)).map(([name]) => name), ["queue:large", "bull:job"]);

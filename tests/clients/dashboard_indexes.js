@@ -91,7 +91,7 @@ await call("FT.DROPINDEX bikes");
 await shows(list, "No matching indexes.");
 await view.waitFor({ state: "detached" });
 
-console.log("A restricted user sees only their own indexes, and is told which permission is missing");
+console.log("A restricted user sees only their own indexes, and which permission is missing");
 await logInAs(page, "shop", "~bike:* +@read +select", "indexes");
 await shows(list, "+ft._definitions");
 await redis.acl("SETUSER", "shop", "+ft._definitions", "+ft.info", "-ft.search");

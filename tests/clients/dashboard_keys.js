@@ -293,7 +293,7 @@ assert.equal(await page.locator("main img, main script").count(), 0);
 assert.equal(await page.evaluate(() => globalThis.injected), undefined);
 await checkScreens(page, "a hash");
 
-console.log("A restricted user sees only their own keys, and is told which permission is missing");
+console.log("A restricted user sees only their own keys, and which permission is missing");
 await redis.mset("app:1", "value", "app:2", "value");
 await redis.duplicate({ db: 1 }).set("app:3", "value");
 await logInAs(page, "reader", "~app:* +@read +select", "keys");

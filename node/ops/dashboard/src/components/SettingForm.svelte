@@ -64,7 +64,7 @@
     <button class="primary" disabled={isBusy}>{setting.is_per_node ? 'Set on this node' : 'Set on all nodes'}</button>
     <button type="button" onclick={close}>Cancel</button>
   </form>
-  {#if setting.is_secret && setting.values.get(node)}<ConfirmButton action="Remove" subject={setting.name} {isBusy} onconfirm={() => set('')} />{/if}
+  {#if setting.is_secret}<ConfirmButton action="Remove" subject={setting.name} {isBusy} onconfirm={() => set('')} />{/if}
 </div>
 {#if endsSession}<p class="warn small">You will have to log in again with the new password.</p>{/if}
 <ErrorMessage text={errorMessage} />

@@ -35,7 +35,7 @@
             </p>
           {:else}<p class="muted">unknown</p>{/each}
         </div>
-        {#if isNonDefault(setting)}<span class="muted small">default {setting.default}</span>{/if}
+        {#if isNonDefault(setting)}<span class="muted small">default {setting.default || '""'}</span>{/if}
         {#if setting.is_changeable}
           <button class="plain" aria-label="Change {setting.name}" onclick={() => (isEditing = true)}>Change</button>
         {/if}

@@ -86,11 +86,14 @@ export type NodeReply = { node: string; reply: Reply }
 export async function callOnNodes(command: string[], nodes: string[] = ['*']): Promise<PartialResult<NodeReply[]>> {
   const replies: NodeReply[] = []
   const gaps: Gap[] = []
-  for (const { id, error, replies: [reply = null] } of nodes.length ? await run({ commands: [command], nodes }) : []) {
+  const results = nodes.length ? await run({ commands: [command], nodes }) : []
+  for (const { id, error, replies: [reply = null] } of results) {
     const reason = error ?? (isError(reply) ? reply.error : null)
     if (reason === null) replies.push({ node: id, reply })
     else gaps.push({ node: id, reason })
   }
-  if (!replies.length) throw new Error(gaps[0]?.reason ?? 'No node can be asked.')
+  // The command's own error says more than that of a connection.
+  const errorReply = results.flatMap((result) => result.replies).find(isError)
+  if (!replies.length) throw new Error(errorReply?.error ?? gaps[0]?.reason ?? 'No node can be asked.')
   return new PartialResult(replies, gaps)
 }

@@ -5,13 +5,12 @@ import type { Directive } from './api-types'
 import type { PartialResult } from './data'
 import { fields, text } from './reply'
 
-/** `values` has the value by node ID, for the nodes that have reported one. Secrets are masked. */
+/** `values` has the value by node ID, for the nodes that have reported one. Secrets are hidden. */
 export type Setting = Directive & { values: Map<string, string> }
 export type SettingGroup = { title: string; settings: Setting[] }
 
-const MASK = '••••••'
-/** How the reference writes an empty default. */
-const EMPTY_DEFAULTS = ['none', 'empty']
+/** Also replaces an empty secret: a node's `requirepass` is empty if the password was set through another node. */
+const HIDDEN = 'hidden'
 
 export async function fetchSettings(): Promise<PartialResult<SettingGroup[]>> {
   const [result, groups] = await Promise.all([callOnNodes(['CONFIG', 'GET', '*']), fetchDirectives()])
@@ -21,7 +20,7 @@ export async function fetchSettings(): Promise<PartialResult<SettingGroup[]>> {
     for (const { node, configuration } of configurations) {
       if (!(directive.name in configuration)) continue
       const value = text(configuration[directive.name])
-      values.set(node, directive.is_secret && value ? MASK : value)
+      values.set(node, directive.is_secret ? HIDDEN : value)
     }
     return { ...directive, values }
   }
@@ -29,6 +28,5 @@ export async function fetchSettings(): Promise<PartialResult<SettingGroup[]>> {
 }
 
 export function isNonDefault(setting: Setting): boolean {
-  const isDefault = (value: string) => value === setting.default || (value === '' && EMPTY_DEFAULTS.includes(setting.default))
-  return ![...setting.values.values()].every(isDefault)
+  return !setting.is_secret && [...setting.values.values()].some((value) => value !== setting.default)
 }

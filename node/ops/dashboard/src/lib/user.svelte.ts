@@ -5,7 +5,7 @@ import { ApiError, login, logout, session } from './api'
 const NOTICE_STORAGE_KEY = 'quoris-notice'
 
 class User {
-  /** Null while nobody is logged in. */
+  /** Null while no user is logged in. */
   name = $state<string | null>(session.get()?.user ?? null)
   /** A message for the login form, such as why the last session has ended. */
   notice = $state(sessionStorage.getItem(NOTICE_STORAGE_KEY) ?? '')
