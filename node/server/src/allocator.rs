@@ -156,4 +156,17 @@ mod tests {
             }
         }
     }
+
+    /// With padding, each would start at a random offset of its first page.
+    #[test]
+    fn large_blocks_have_no_padding() {
+        let layout = Layout::from_size_align(16 << 10, 8).unwrap();
+        // SAFETY: the size is not zero, and each block is freed once, with its layout.
+        unsafe {
+            for block in [(); 16].map(|()| Allocator.alloc(layout)) {
+                assert_eq!(block.addr() % 4096, 0);
+                Allocator.dealloc(block, layout);
+            }
+        }
+    }
 }
