@@ -2,7 +2,8 @@
 //! thread has a core. Unlike the rate, it can be measured on a machine with few cores.
 //!
 //! One shard of three nodes, with the clients spread over their standalone ports, is compared with a
-//! Redis primary that has two asynchronous replicas. Both log with `appendfsync no`.
+//! Redis primary that has two asynchronous replicas. Redis logs with `appendfsync no`. Quoris runs with
+//! that, and with its default of `always`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,20 +33,20 @@ struct Target {
 
 /// Runs the benchmark, prints its table and draws its chart.
 pub fn run(options: BenchOptions) -> Result<()> {
-    let cluster = Cluster::start_gateways(3, &servers::quoris_arguments(Durability::Log));
+    let clusters = [Durability::Always, Durability::Log]
+        .map(|durability| Cluster::start_gateways(3, &servers::quoris_arguments(durability)));
     let redis = servers::redis_replicated(Durability::Log)?;
-    let targets = [
-        Target {
-            addresses: cluster.nodes.iter().map(Node::standalone_address).collect(),
-            pids: cluster.nodes.iter().filter_map(Node::pid).collect(),
-        },
-        Target { addresses: vec![redis.address], pids: vec![redis.pid] },
-    ];
+    let [always, no] = clusters.each_ref().map(|cluster| Target {
+        addresses: cluster.nodes.iter().map(Node::standalone_address).collect(),
+        pids: cluster.nodes.iter().filter_map(Node::pid).collect(),
+    });
+    let targets = [always, no, Target { addresses: vec![redis.address], pids: vec![redis.pid] }];
     for target in &targets {
         load::populate(target.addresses[0], KEYS, 3)?;
         RespConnection::connect(target.addresses[0])?.call(&["SCRIPT", "LOAD", LIMITER_SCRIPT])?;
     }
-    report!("| request | clients | Quoris req/s | Redis req/s | ratio |\n|---|---|---|---|---|");
+    report!("| request | clients | Redis req/s | Quoris, `appendfsync always` | Quoris, `no` |");
+    report!("|---|---|---|---|---|");
     let mut bars = Vec::new();
     let kinds = [
         ("GET", RequestKind::Get),
@@ -55,16 +56,18 @@ pub fn run(options: BenchOptions) -> Result<()> {
     for connections in [48, 600] {
         for (name, kind) in kinds {
             let load = Load { kind, connections, pipeline: 1, value_bytes: 3, keys: KEYS };
-            let mut rounds = [Vec::new(), Vec::new()];
+            let mut rounds = [Vec::new(), Vec::new(), Vec::new()];
             for _ in 0..options.rounds {
                 for (target, rounds) in targets.iter().zip(&mut rounds) {
                     rounds.push(target.capacity(&load, Duration::from_millis(options.round_ms))?);
                 }
             }
-            let [quoris, redis] = rounds.map(median);
-            let ratio = quoris / redis;
-            report!("| {name} | {connections} | {quoris:.0} | {redis:.0} | **{ratio:.2}×** |");
-            bars.push((format!("{name}, {connections} clients"), [quoris, redis]));
+            let [always, no, redis] = rounds.map(median);
+            let [always_ratio, no_ratio] = [always / redis, no / redis];
+            report!(
+                "| {name} | {connections} | {redis:.0} | **{always_ratio:.2}×** | {no_ratio:.2}× |"
+            );
+            bars.push((format!("{name}, {connections} clients"), [always, redis]));
         }
     }
     if !options.quick {
