@@ -25,7 +25,7 @@ const OPERATOR_PAGES = {
   Commands: "Share of total time",
   Clients: "Last command",
   Configuration: "maxmemory-policy",
-  History: "Traffic per second",
+  History: "Where the time goes",
 };
 const DATA_PAGES = ["Keys", "Indexes", "Big keys", "Console"];
 
@@ -154,7 +154,8 @@ for (const title of [...Object.keys(OPERATOR_PAGES), ...DATA_PAGES]) {
   assert.doesNotMatch(await main.textContent(), /NOPERM/, title);
 }
 await goTo(page, "Slots");
-await shows(region(page, "Migrations"), "+cluster|migration");
+await showsPage(page, "Slots");
+assert.doesNotMatch(await main.textContent(), /\+cluster\|/);
 await goTo(page, "Clients");
 const clientIds = await Promise.all(nodes.map((node) => node.client("ID")));
 await confirm(main.locator("tbody tr").first(), "Disconnect");

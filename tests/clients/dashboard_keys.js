@@ -300,6 +300,7 @@ await logInAs(page, "reader", "~app:* +@read +select", "keys");
 await shows(results, "2 keys found");
 assert.deepEqual(await names(), ["app:1", "app:2"]);
 await search("long", "0 keys found");
+assert.ok(!(await redis.acl("LOG")).some((entry) => entry.includes("key")), "hidden keys are not logged as denials");
 await open("app:1", "value");
 await change("Edit value", ["other"], /NOPERM.*\+set/);
 await change("Edit TTL", ["1"], /NOPERM.*\+expire/);

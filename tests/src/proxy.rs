@@ -2,8 +2,9 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// See [`Proxy::enable_muting`].
 pub const MUTE: &str = "mute-replies";
@@ -14,7 +15,13 @@ pub struct Proxy {
     /// The open connections; `None` while blocked.
     connections: Arc<Mutex<Option<Vec<TcpStream>>>>,
     is_closed: Arc<AtomicBool>,
-    may_mute: Arc<AtomicBool>,
+    faults: Arc<Faults>,
+}
+
+#[derive(Default)]
+struct Faults {
+    may_mute: AtomicBool,
+    delay_ms: AtomicU64,
 }
 
 impl Proxy {
@@ -25,9 +32,9 @@ impl Proxy {
             port,
             connections: Arc::clone(&open),
             is_closed: Arc::default(),
-            may_mute: Arc::default(),
+            faults: Arc::default(),
         };
-        let may_mute = Arc::clone(&proxy.may_mute);
+        let faults = Arc::clone(&proxy.faults);
         let is_closed = Arc::clone(&proxy.is_closed);
         let forward = move |client: TcpStream| -> io::Result<()> {
             let mut open = open.lock().expect("the lock is not poisoned");
@@ -38,9 +45,9 @@ impl Proxy {
                 to.set_nodelay(true)?;
                 let (from, to, is_muted) =
                     (from.try_clone()?, to.try_clone()?, Arc::clone(&is_muted));
-                let may_mute = Arc::clone(&may_mute);
+                let faults = Arc::clone(&faults);
                 std::thread::spawn(move || {
-                    let _ = copy(&from, &to, is_request, (&may_mute, &is_muted));
+                    let _ = copy(&from, &to, is_request, (&faults, &is_muted));
                     let _ = to.shutdown(Shutdown::Both);
                 });
             }
@@ -57,10 +64,15 @@ impl Proxy {
         proxy
     }
 
+    /// Holds back everything that clients send for at least `delay`.
+    pub fn delay_requests(&self, delay: Duration) {
+        self.faults.delay_ms.store(delay.as_millis() as u64, Ordering::SeqCst);
+    }
+
     /// From now on, once a client has sent [`MUTE`], discards all that the server sends on that
     /// connection.
     pub fn enable_muting(&self) {
-        self.may_mute.store(true, Ordering::SeqCst);
+        self.faults.may_mute.store(true, Ordering::SeqCst);
     }
 
     /// Closes the port. Established connections keep working.
@@ -94,16 +106,19 @@ fn copy(
     mut from: &TcpStream,
     mut to: &TcpStream,
     is_request: bool,
-    (may_mute, is_muted): (&AtomicBool, &AtomicBool),
+    (faults, is_muted): (&Faults, &AtomicBool),
 ) -> io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
     while let count @ 1.. = from.read(&mut buffer)? {
         let bytes = &buffer[..count];
         if is_request
-            && may_mute.load(Ordering::SeqCst)
+            && faults.may_mute.load(Ordering::SeqCst)
             && bytes.windows(MUTE.len()).any(|window| window == MUTE.as_bytes())
         {
             is_muted.store(true, Ordering::SeqCst);
+        }
+        if is_request {
+            std::thread::sleep(Duration::from_millis(faults.delay_ms.load(Ordering::SeqCst)));
         }
         if is_request || !is_muted.load(Ordering::SeqCst) {
             to.write_all(bytes)?;

@@ -161,7 +161,7 @@ pub enum Command {
     Check(InspectArgs),
     /// Diagnose problems and suggest commands that fix them
     Doctor(InspectArgs),
-    /// Monitor throughput, latency, memory, replication lag, hot slots and big keys
+    /// Monitor throughput, latency, memory, replication lag, hot slots, big keys and prefixes
     Top(Top),
     /// Add empty nodes to existing shards
     AddNode(AddNode),

@@ -56,7 +56,7 @@ impl Connection {
     /// one counts as unreachable.
     pub async fn open(endpoint: &Endpoint, connector: &Connector) -> CliResult<Self> {
         let mut connection = Self::dial(endpoint, connector).await?;
-        if let Some(args) = connector.auth_command() {
+        if let Some(args) = connector.login_command() {
             connection.call(&args).await?;
         }
         let info = parse_info(&connection.call(&["INFO", "cluster"]).await?);

@@ -18,6 +18,7 @@ pub struct Connector {
     user: Option<String>,
     password: Option<String>,
     tls: Option<Tls>,
+    client_name: Option<&'static str>,
 }
 
 impl fmt::Debug for Connector {
@@ -30,7 +31,13 @@ impl Connector {
     /// Returns the connector for Quoris nodes. Fails if a TLS file is unusable.
     pub fn new(cli: &Cli) -> CliResult<Self> {
         let (user, password) = (cli.user.clone(), cli.password.as_deref().map(str::to_owned));
-        Ok(Self { side: Side::Cluster, user, password, tls: Tls::load(&cli.tls)? })
+        let tls = Tls::load(&cli.tls)?;
+        Ok(Self { side: Side::Cluster, user, password, tls, client_name: None })
+    }
+
+    #[must_use]
+    pub fn with_client_name(self, name: &'static str) -> Self {
+        Self { client_name: Some(name), ..self }
     }
 
     /// Returns a connector that does not authenticate.
@@ -41,7 +48,7 @@ impl Connector {
     /// Returns a connector for a Redis or Valkey server, which shares only the TLS settings.
     pub fn for_external(&self, user: Option<&str>, password: Option<&str>) -> Self {
         let (user, password) = (user.map(str::to_owned), password.map(str::to_owned));
-        Self { side: Side::Redis, user, password, tls: self.tls.clone() }
+        Self { side: Side::Redis, user, password, tls: self.tls.clone(), client_name: None }
     }
 
     pub fn for_source(&self, source: &SourceServer) -> Self {
@@ -71,6 +78,16 @@ impl Connector {
     /// Returns the `AUTH` command to send after connecting, if one is needed.
     pub fn auth_command(&self) -> Option<Vec<&str>> {
         build_auth_command(self.user.as_deref(), self.password.as_deref())
+    }
+
+    /// Like [`Connector::auth_command`], but also sets the client name. `HELLO` needs no permission
+    /// for that.
+    pub fn login_command(&self) -> Option<Vec<&str>> {
+        let Some(name) = self.client_name else { return self.auth_command() };
+        let user = self.user.as_deref().unwrap_or("default");
+        let credentials = ["AUTH", user, self.password.as_deref().unwrap_or_default()];
+        let credentials = if self.auth_command().is_some() { &credentials[..] } else { &[] };
+        Some([&["HELLO", "2", "SETNAME", name], credentials].concat())
     }
 }
 

@@ -11,8 +11,8 @@ use crate::{
     },
     error::{CliError, CliResult, ErrorCode},
     findings::{
-        Finding, Severity, accepts_changes, diagnose, diagnose_migrations, diagnose_service, sort,
-        worst_severity,
+        Finding, Severity, accepts_changes, diagnose, diagnose_latency, diagnose_migrations,
+        diagnose_service, sort, worst_severity,
     },
     inspect::status::summary_line,
     slots::jobs::job::list_jobs_or_empty,
@@ -44,6 +44,7 @@ pub async fn check(args: &InspectArgs, connector: &Connector) -> CliResult {
 pub async fn doctor(args: &InspectArgs, connector: &Connector) -> CliResult {
     let status = diagnostics::collect_with_recheck(&args.node, connector).await?;
     let mut findings = diagnose(&status);
+    findings.extend(diagnose_latency(&status));
     if accepts_changes(&status) {
         findings.extend(diagnose_migrations(
             &list_jobs_or_empty(&args.node, connector).await,

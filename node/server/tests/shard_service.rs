@@ -30,6 +30,7 @@ use quoris_shard_api::{
     ServiceOptions, ShardEvent, ShardService, Transaction, UnblockReason, parse_spans,
 };
 use quoris_types::Term;
+use quoris_types::latency::Stage;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::Instant;
 
@@ -144,6 +145,8 @@ impl Frontend for TestNode {
         None
     }
 
+    fn record_latency(&self, _: Stage, _: Duration) {}
+
     fn on_batch_proposed(&self) -> Option<BatchTimes> {
         None
     }
@@ -216,7 +219,9 @@ impl ReplySink<TestClient> for TestSink {
         output.extend_from_slice(format!("{rejection:?}").as_bytes());
     }
 
-    fn finish(self, _: Option<(usize, Instant)>) {}
+    fn finish(self) -> Duration {
+        Duration::ZERO
+    }
 
     fn limit_output(&mut self, _: &TestClient, _: &mut Vec<u8>) {}
     fn on_truncated_write(&mut self, _: &TestClient, _: usize) {}

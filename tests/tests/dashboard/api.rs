@@ -180,7 +180,7 @@ fn status_names_a_missing_permission() {
 
     assert_eq!(query_text(node.address(), "ACL SETUSER ann +cluster|health"), "OK");
     let (_, status) = http::post_api(admin_port, "status", &session, &json!({}));
-    assert_eq!(status["jobs_error"], denied("cluster|migration"), "{status}");
+    assert_eq!(status["jobs_error"], denied("cluster|getslotmigrations"), "{status}");
 }
 
 #[test]
@@ -224,10 +224,10 @@ fn polling_is_left_out_of_the_statistics() {
     for _ in 0..POLLS {
         http::post_api(admin_port, "status", &session, &json!({}));
     }
-    run_commands(admin_port, &session, &json!({"nodes": ["*"], "commands": [["SCAN", "0"]]}));
+    run_commands(admin_port, &session, &json!({"nodes": ["*"], "commands": [["RANDOMKEY"]]}));
     for address in cluster.addresses() {
         let stats = query_text(address, "INFO commandstats");
-        assert!(stats.contains("cmdstat_scan:calls=1,"), "{stats}");
+        assert!(stats.contains("cmdstat_randomkey:calls=1,"), "{stats}");
         for name in ["cmdstat_hello", "cmdstat_info", "cmdstat_cluster"] {
             assert!(!stats.contains(name), "{stats}");
         }

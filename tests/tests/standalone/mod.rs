@@ -19,6 +19,7 @@ mod hotkeys;
 mod jobs;
 mod large_inputs;
 mod large_values;
+mod latency;
 mod memory;
 mod merging;
 mod moves;

@@ -1,4 +1,5 @@
-//! Finds the biggest keys of one shard with an incremental `SCAN`, on a follower if there is one.
+//! Finds the biggest keys and prefixes of one shard with an incremental `SCAN` of every database, on
+//! a follower if there is one.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -6,8 +7,13 @@ use quoris_resp::{Reply, encode_command};
 use serde::Serialize;
 use tokio::{sync::mpsc::Sender, time::sleep};
 
+use super::prefixes::PrefixTotals;
 use crate::{
-    connect::{Connection, Connector, ReplyExt, connection::DEFAULT_TIMEOUT},
+    connect::{
+        Connection, Connector, ReplyExt,
+        connection::DEFAULT_TIMEOUT,
+        diagnostics::{databases, parse_info},
+    },
     endpoint::Endpoint,
     error::CliResult,
 };
@@ -22,6 +28,7 @@ pub const BIG_KEYS_MAX: usize = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BigKey {
+    pub db: u16,
     /// The key's `MEMORY USAGE`.
     pub bytes: u64,
     /// The key's `TYPE`.
@@ -37,6 +44,7 @@ pub struct BigKeyScan {
     pub fraction: f64,
     /// The biggest keys so far, in descending size.
     pub biggest: Vec<BigKey>,
+    pub prefixes: PrefixTotals,
 }
 
 /// A shard ID and the state of its scan.
@@ -55,27 +63,32 @@ pub async fn scan_loop(
     let mut is_first_scan = true;
     loop {
         let mut scan = BigKeyScan::default();
-        let mut cursor = "0".to_owned();
-        let (mut seen, total) = (0, node.call(&["DBSIZE"]).await?.as_integer().unwrap_or(0));
-        loop {
-            let reply = node.call(&["SCAN", &cursor, "COUNT", KEYS_PER_STEP]).await?;
-            let [next, keys] = reply.items() else { return Ok(()) };
-            scan.measure(&mut node, keys.items()).await?;
-            cursor = next.text().unwrap_or_default();
-            let is_done = cursor == "0";
-            seen += keys.items().len();
-            scan.fraction =
-                if is_done { 1.0 } else { (seen as f64 / total.max(1) as f64).min(0.99) };
-            // Keep showing the last complete scan until the next one finishes.
-            if (is_first_scan || is_done)
-                && sender.send((shard.clone(), scan.clone())).await.is_err()
-            {
-                return Ok(());
+        let keyspace = parse_info(&node.call(&["INFO", "keyspace"]).await?);
+        let key_count: u64 = databases(&keyspace).map(|(_, key_count)| key_count).sum();
+        let mut seen = 0;
+        for (db, _) in databases(&keyspace) {
+            node.call(&["SELECT", &db.to_string()]).await?;
+            let mut cursor = "0".to_owned();
+            loop {
+                let reply = node.call(&["SCAN", &cursor, "COUNT", KEYS_PER_STEP]).await?;
+                let [next, keys] = reply.items() else { return Ok(()) };
+                scan.measure(&mut node, db, keys.items()).await?;
+                seen += keys.items().len();
+                scan.fraction = (seen as f64 / key_count as f64).min(0.99);
+                cursor = next.text().unwrap_or_default();
+                if cursor == "0" {
+                    break;
+                }
+                // Later on, the last complete scan is shown until the next one finishes.
+                if is_first_scan && sender.send((shard.clone(), scan.clone())).await.is_err() {
+                    return Ok(());
+                }
+                sleep(STEP_DELAY).await;
             }
-            if is_done {
-                break;
-            }
-            sleep(STEP_DELAY).await;
+        }
+        scan.fraction = 1.0;
+        if sender.send((shard.clone(), scan)).await.is_err() {
+            return Ok(());
         }
         is_first_scan = false;
         sleep(RESCAN_DELAY).await;
@@ -83,8 +96,8 @@ pub async fn scan_loop(
 }
 
 impl BigKeyScan {
-    /// Queries the sizes of `keys` and merges the largest into `biggest`.
-    async fn measure(&mut self, node: &mut Connection, keys: &[Reply]) -> CliResult {
+    /// Queries the sizes of `keys` and adds them to the result.
+    async fn measure(&mut self, node: &mut Connection, db: u16, keys: &[Reply]) -> CliResult {
         let keys: Vec<&[u8]> = keys.iter().filter_map(Reply::as_bytes).collect();
         let query_each = async |node: &mut Connection, command: &[&[u8]], keys: &[&[u8]]| {
             let mut requests = Vec::new();
@@ -99,20 +112,37 @@ impl BigKeyScan {
         } else {
             self.biggest[BIG_KEYS_MAX - 1].bytes
         };
-        let sizes = sizes.iter().map(|size| size.as_integer().unwrap_or(0) as u64);
-        let mut candidates: Vec<(u64, &[u8])> =
-            sizes.zip(keys).filter(|(bytes, _)| *bytes > threshold_bytes).collect();
+        let mut candidates: Vec<(u64, &[u8])> = Vec::new();
+        for (size, key) in sizes.iter().zip(keys) {
+            // The key may be gone, or outside the user's patterns.
+            let Some(bytes) = size.as_integer().map(|bytes| bytes as u64) else { continue };
+            self.prefixes.add_key(db, key, bytes);
+            if bytes > threshold_bytes {
+                candidates.push((bytes, key));
+            }
+        }
         candidates.sort_by_key(|(bytes, _)| Reverse(*bytes));
         candidates.truncate(BIG_KEYS_MAX);
         let names: Vec<&[u8]> = candidates.iter().map(|(_, key)| *key).collect();
         let kinds = query_each(node, &[b"TYPE"], &names).await?;
         self.biggest.extend(candidates.iter().zip(kinds).map(|((bytes, key), kind)| BigKey {
+            db,
             bytes: *bytes,
             kind: kind.text().unwrap_or_default(),
-            name: String::from_utf8_lossy(key).escape_debug().collect(),
+            name: printable(key),
         }));
         self.biggest.sort_by_key(|key| Reverse(key.bytes));
         self.biggest.truncate(BIG_KEYS_MAX);
         Ok(())
     }
+}
+
+/// Escapes the unprintable characters and the bytes that are not UTF-8.
+pub fn printable(name: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in name.utf8_chunks() {
+        text.extend(chunk.valid().escape_debug());
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
 }

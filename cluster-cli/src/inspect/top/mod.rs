@@ -5,8 +5,8 @@
 //! press.
 
 mod big_keys;
-mod latency;
 mod model;
+mod prefixes;
 mod sampler;
 mod screen;
 
@@ -17,6 +17,7 @@ use std::{
 
 use crossterm::event::{Event, EventStream, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use futures::StreamExt;
+use quoris_types::observer::TOP_CLIENT_NAME;
 use serde_json::json;
 use tokio::{
     sync::mpsc::{Receiver, Sender, channel},
@@ -79,6 +80,7 @@ fn build_screen(model: &Model) -> Option<Screen> {
         rows: model.rows(&status),
         hot_slots: model.hot_slots(&status),
         big_keys,
+        prefixes: model.prefixes(),
         scanned_percent,
         ..Screen::default()
     })
@@ -102,7 +104,7 @@ impl Monitor {
     fn new(args: &Top, seed: Identity, connector: &Connector) -> Self {
         let mut monitor = Self {
             interval: args.interval,
-            connector: connector.clone(),
+            connector: connector.clone().with_client_name(TOP_CLIENT_NAME),
             model: Model::default(),
             tasks: JoinSet::new(),
             samplers: BTreeMap::new(),
@@ -188,10 +190,12 @@ impl Monitor {
                 "nodes": screen.rows,
                 "hot_slots": screen.hot_slots,
                 "big_keys": screen.big_keys,
+                "prefixes": screen.prefixes,
                 "keys_scanned_percent": screen.scanned_percent,
             }));
         } else {
-            let height = DEFAULT_SIZE.1.max(16 + screen.rows.len() as u16);
+            // The nodes get about half of the lines.
+            let height = DEFAULT_SIZE.1.max(10 + 2 * screen.rows.len() as u16);
             print_text(render_text(&screen, DEFAULT_SIZE.0, height));
         }
         Ok(())

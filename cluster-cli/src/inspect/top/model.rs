@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quoris_types::Slot;
+use quoris_types::{
+    Slot,
+    latency::{Histogram, Latencies, Stage},
+};
 use serde::Serialize;
 
 use super::{
     big_keys::{BIG_KEYS_MAX, BigKey, BigKeyScan},
-    latency::Distribution,
+    prefixes::{PrefixTotal, PrefixTotals},
     sampler::{Sample, SampleResult},
 };
 use crate::{
@@ -35,9 +38,9 @@ pub struct Row {
     pub reachable: bool,
     /// Commands per second.
     pub operations: u64,
-    /// Median command latency in microseconds.
+    /// Median request latency in microseconds.
     pub p50_us: Option<u64>,
-    /// 99th percentile command latency in microseconds.
+    /// 99th percentile request latency in microseconds.
     pub p99_us: Option<u64>,
     pub memory_bytes: u64,
     /// CPU usage, where 100 is one core.
@@ -63,9 +66,9 @@ pub struct HotSlot {
 pub struct Totals {
     /// Commands per second, on all nodes.
     pub operations: u64,
-    /// Median command latency in microseconds.
+    /// Median request latency in microseconds.
     pub p50_us: Option<u64>,
-    /// 99th percentile command latency in microseconds.
+    /// 99th percentile request latency in microseconds.
     pub p99_us: Option<u64>,
     /// Network input in bytes per second.
     pub bytes_in_per_second: u64,
@@ -73,6 +76,15 @@ pub struct Totals {
     pub bytes_out_per_second: u64,
     /// The number of client connections.
     pub clients: u64,
+    pub stages: Vec<StageLatency>,
+}
+
+/// The time that requests have spent in one stage, on all nodes.
+#[derive(Clone, Debug, Serialize)]
+pub struct StageLatency {
+    pub stage: &'static str,
+    pub p50_us: Option<u64>,
+    pub p99_us: Option<u64>,
 }
 
 /// The latest samples of all nodes and the big key scans of all shards.
@@ -162,10 +174,10 @@ impl Model {
         row.memory_bytes = current.report.memory_bytes;
         row.clients = info_number(&current.report.server_info, "connected_clients").unwrap_or(0);
         let Some(previous) = &node.previous else { return row };
-        let distribution = current.latency.since(&previous.latency);
+        let requests = current.latencies[Stage::Request].since(&previous.latencies[Stage::Request]);
         row.operations = rate(previous, current, "total_commands_processed") as u64;
-        row.p50_us = distribution.percentile(0.5);
-        row.p99_us = distribution.percentile(0.99);
+        row.p50_us = percentile_us(&requests, 0.5);
+        row.p99_us = percentile_us(&requests, 0.99);
         let cpu =
             rate(previous, current, "used_cpu_user") + rate(previous, current, "used_cpu_sys");
         row.cpu_percent = (cpu * 100.0).round() as u64;
@@ -175,7 +187,7 @@ impl Model {
     /// The sums over all nodes.
     pub fn totals(&self) -> Totals {
         let mut totals = Totals::default();
-        let mut distribution = Distribution::default();
+        let mut latencies = Latencies::default();
         for node in self.nodes.values() {
             let Ok(current) = &node.current else { continue };
             totals.clients +=
@@ -184,10 +196,16 @@ impl Model {
             totals.operations += rate(previous, current, "total_commands_processed") as u64;
             totals.bytes_in_per_second += rate(previous, current, "total_net_input_bytes") as u64;
             totals.bytes_out_per_second += rate(previous, current, "total_net_output_bytes") as u64;
-            distribution.add(&current.latency.since(&previous.latency));
+            latencies.add(&current.latencies.since(&previous.latencies));
         }
-        totals.p50_us = distribution.percentile(0.5);
-        totals.p99_us = distribution.percentile(0.99);
+        totals.p50_us = percentile_us(&latencies[Stage::Request], 0.5);
+        totals.p99_us = percentile_us(&latencies[Stage::Request], 0.99);
+        let summarize = |stage: Stage| StageLatency {
+            stage: stage.name(),
+            p50_us: percentile_us(&latencies[stage], 0.5),
+            p99_us: percentile_us(&latencies[stage], 0.99),
+        };
+        totals.stages = Stage::PARTS.map(summarize).into();
         totals
     }
 
@@ -230,6 +248,18 @@ impl Model {
         let shards = status.view.shards.len().max(1) as f64;
         (keys, (scanned_percent / shards * 100.0).min(100.0) as u64)
     }
+
+    /// Returns the prefixes whose keys take the most memory, among the keys scanned so far.
+    pub fn prefixes(&self) -> Vec<PrefixTotal> {
+        let mut totals = PrefixTotals::default();
+        self.scans.values().for_each(|scan| totals.merge(&scan.prefixes));
+        totals.largest(BIG_KEYS_MAX)
+    }
+}
+
+/// Rounds up. Returns `None` if there are no samples.
+fn percentile_us(histogram: &Histogram, fraction: f64) -> Option<u64> {
+    (histogram.count() > 0).then(|| histogram.percentile(fraction).div_ceil(1000))
 }
 
 /// Returns the per-second increase of an `INFO` counter.
@@ -271,11 +301,10 @@ pub mod fixture {
                     .insert("used_cpu_user".into(), format!("{}", second as f64 * 0.4));
                 let slot = Slot::new(index as u16 * 3000).expect("the slot is valid");
                 let slots = Some(vec![(slot, second * 20_000)]);
-                let sample = Sample {
-                    report,
-                    latency: super::super::latency::Histogram::default(),
-                    slot_cpu_usec: slots,
-                };
+                let mut latencies = Latencies::default();
+                latencies[Stage::Request].record(5_000_000, second);
+                latencies[Stage::Sync].record(4_000_000, second);
+                let sample = Sample { report, latencies, slot_cpu_usec: slots };
                 let has_failed = index == 5 && second == 1;
                 let latest = if has_failed {
                     Err(ReportError::Failed("no answer".into()))
@@ -286,8 +315,10 @@ pub mod fixture {
             }
             model.end_interval();
         }
-        let key = BigKey { bytes: 12 << 20, kind: "hash".into(), name: "carts".into() };
-        model.record_scan(("one".into(), BigKeyScan { fraction: 1.0, biggest: vec![key] }));
+        let key = BigKey { db: 0, bytes: 12 << 20, kind: "hash".into(), name: "carts".into() };
+        let mut scan = BigKeyScan { fraction: 1.0, biggest: vec![key], ..BigKeyScan::default() };
+        scan.prefixes.add_key(2, b"user:7", 3 << 20);
+        model.record_scan(("one".into(), scan));
         model
     }
 }

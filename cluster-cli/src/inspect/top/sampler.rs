@@ -4,18 +4,20 @@
 use std::time::Duration;
 
 use quoris_resp::Reply;
-use quoris_types::Slot;
+use quoris_types::{
+    Slot,
+    latency::{Histogram, Latencies, Stage},
+};
 use tokio::{
     sync::mpsc::Sender,
     time::{MissedTickBehavior, interval},
 };
 
-use super::latency::Histogram;
 use crate::{
     address::Address,
     connect::{
         Connection, Connector,
-        diagnostics::{NodeReport, ReportError, query_report},
+        diagnostics::{NodeReport, ReportError, parse_info, query_report},
     },
     endpoint::Endpoint,
     error::CliResult,
@@ -30,8 +32,8 @@ const HOT_SLOTS_COMMAND: [&str; 7] =
 #[derive(Clone, Debug)]
 pub struct Sample {
     pub report: NodeReport,
-    /// The cumulative command latencies since the node started.
-    pub latency: Histogram,
+    /// Cumulative since the node started.
+    pub latencies: Latencies,
     /// The cumulative CPU time per slot in microseconds, if the node collects it.
     pub slot_cpu_usec: Option<Vec<(Slot, u64)>>,
 }
@@ -72,10 +74,19 @@ async fn take_sample(
         None => connection.insert(Connection::open(address, connector).await?),
     };
     let report = query_report(node, address).await?;
-    let latency = Histogram::parse(&node.call_raw(&["LATENCY", "HISTOGRAM"]).await?);
+    let latencies = parse_latencies(&node.call(&["INFO", "latency"]).await?);
     let slot_cpu_usec = match node.call_raw(&HOT_SLOTS_COMMAND).await? {
         Reply::Error(_) => None,
         reply => measure::parse_slot_stats(&reply, "cpu-usec"),
     };
-    Ok(Sample { report, latency, slot_cpu_usec })
+    Ok(Sample { report, latencies, slot_cpu_usec })
+}
+
+fn parse_latencies(reply: &Reply) -> Latencies {
+    let (fields, mut latencies) = (parse_info(reply), Latencies::default());
+    for stage in Stage::all() {
+        let text = fields.get(&format!("{}{}", Latencies::FIELD_PREFIX, stage.name()));
+        latencies[stage] = text.and_then(|text| Histogram::parse(text)).unwrap_or_default();
+    }
+    latencies
 }

@@ -14,9 +14,10 @@ use ratatui::{
 use super::{
     big_keys::BigKey,
     model::{HotSlot, Row, Totals},
+    prefixes::PrefixTotal,
 };
 use crate::{
-    table::{format_bytes, format_count},
+    table::{format_bytes, format_count, pluralize},
     view::Role,
 };
 
@@ -79,6 +80,7 @@ pub struct Screen {
     /// `None` if the nodes collect no slot statistics.
     pub hot_slots: Option<Vec<HotSlot>>,
     pub big_keys: Vec<BigKey>,
+    pub prefixes: Vec<PrefixTotal>,
     /// The percentage of keys that the big key scans have covered.
     pub scanned_percent: u64,
     pub order: SortOrder,
@@ -92,11 +94,12 @@ const HEADING: Style = Style::new().add_modifier(Modifier::REVERSED);
 
 impl Widget for &Screen {
     fn render(self, area: Rect, buffer: &mut Buffer) {
-        let details_height = if area.height >= 24 { (area.height / 3).max(8) } else { 6 };
-        let areas: [Rect; 5] = Layout::vertical([
+        let details_height = if area.height >= 24 { area.height / 4 } else { 3 };
+        let areas: [Rect; 6] = Layout::vertical([
             Constraint::Length(1),
             Constraint::Length(2),
             Constraint::Min(3),
+            Constraint::Length(details_height),
             Constraint::Length(details_height),
             Constraint::Length(1),
         ])
@@ -105,15 +108,14 @@ impl Widget for &Screen {
         (if self.is_unhealthy { summary.red() } else { summary }).render(areas[0], buffer);
         self.draw_totals(areas[1], buffer);
         self.draw_nodes(areas[2], buffer);
-        let [left, _, right] = Layout::horizontal([
-            Constraint::Length(30),
-            Constraint::Length(2),
-            Constraint::Min(20),
-        ])
-        .areas(areas[3]);
-        self.draw_hot_slots(left, buffer);
+        let columns = Layout::horizontal([Constraint::Length(30), Constraint::Min(20)]).spacing(2);
+        let [left, right] = columns.areas(areas[3]);
+        self.draw_stages(left, buffer);
         self.draw_big_keys(right, buffer);
-        self.draw_key_bindings(areas[4], buffer);
+        let [left, right] = columns.areas(areas[4]);
+        self.draw_hot_slots(left, buffer);
+        self.draw_prefixes(right, buffer);
+        self.draw_key_bindings(areas[5], buffer);
     }
 }
 
@@ -162,6 +164,16 @@ impl Screen {
         Table::new(rows, widths).header(TableRow::new(cells).style(HEADING)).render(area, buffer);
     }
 
+    fn draw_stages(&self, area: Rect, buffer: &mut Buffer) {
+        let line = |name: &str, p50: &str, p99: &str| format!("{name:<12}{p50:>9}{p99:>9}");
+        let mut lines = vec![Line::from(line("STAGE", "P50 MS", "P99 MS")).style(HEADING)];
+        for stage in &self.totals.stages {
+            let text = line(stage.stage, &format_ms(stage.p50_us), &format_ms(stage.p99_us));
+            lines.push(Line::from(text));
+        }
+        draw_lines(lines, area, buffer);
+    }
+
     fn draw_hot_slots(&self, area: Rect, buffer: &mut Buffer) {
         let mut lines =
             vec![Line::from(format!("{:<30}", "HOT SLOTS           CPU")).style(HEADING)];
@@ -177,16 +189,36 @@ impl Screen {
     }
 
     fn draw_big_keys(&self, area: Rect, buffer: &mut Buffer) {
+        let lines = self.big_keys.iter().map(|key| {
+            let (size, db) = (format_bytes(key.bytes), format_db(key.db));
+            format!("{size:>9}  {:<6} {db}{}", key.kind, key.name)
+        });
+        self.draw_scan_result("BIG KEYS", lines, area, buffer);
+    }
+
+    fn draw_prefixes(&self, area: Rect, buffer: &mut Buffer) {
+        let lines = self.prefixes.iter().map(|total| {
+            let (size, keys) = (format_bytes(total.bytes), pluralize(total.keys, "key"));
+            let prefix = if total.prefix.is_empty() { "(no prefix)" } else { &total.prefix };
+            format!("{size:>9}  {keys:>14}  {}{prefix}", format_db(total.db))
+        });
+        self.draw_scan_result("PREFIXES", lines, area, buffer);
+    }
+
+    fn draw_scan_result(
+        &self,
+        title: &str,
+        lines: impl Iterator<Item = String>,
+        area: Rect,
+        buffer: &mut Buffer,
+    ) {
         let title = match self.scanned_percent {
-            100 => "BIG KEYS".to_owned(),
-            percent => format!("BIG KEYS  {percent} % scanned"),
+            100 => title.to_owned(),
+            percent => format!("{title}  {percent} % scanned"),
         };
         let width = usize::from(area.width);
-        let mut lines = vec![Line::from(format!("{title:<width$}")).style(HEADING)];
-        lines.extend(self.big_keys.iter().map(|key| {
-            Line::from(format!("{:>9}  {:<6} {}", format_bytes(key.bytes), key.kind, key.name))
-        }));
-        draw_lines(lines, area, buffer);
+        let heading = Line::from(format!("{title:<width$}")).style(HEADING);
+        draw_lines([heading].into_iter().chain(lines.map(Line::from)).collect(), area, buffer);
     }
 
     fn draw_key_bindings(&self, area: Rect, buffer: &mut Buffer) {
@@ -230,6 +262,11 @@ fn node_row(row: &Row) -> TableRow<'static> {
     TableRow::new(cells).style(style)
 }
 
+/// Precedes a key name. The default database is not shown.
+fn format_db(db: u16) -> String {
+    if db == 0 { String::new() } else { format!("[{db}] ") }
+}
+
 fn format_ms_with_unit(microseconds: Option<u64>) -> String {
     let unit = if microseconds.is_some() { " ms" } else { "" };
     format_ms(microseconds) + unit
@@ -269,7 +306,7 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 24);
         assert!(lines[0].starts_with("degraded: 2 shards, 6 nodes, 3,000 keys"), "{text}");
-        assert!(lines[1].starts_with("400,000 operations/s, p50 -, p99 -"), "{text}");
+        assert!(lines[1].starts_with("400,000 operations/s, p50 5.24 ms, p99 5.24 ms"), "{text}");
         let heading =
             "NODE                 S ROLE          OPS/S P50 MS P99 MS    MEMORY   CPU     LAG";
         assert_eq!(lines[3], heading, "{text}");
@@ -277,6 +314,9 @@ mod tests {
         assert!(lines[9].starts_with("127.0.0.1:7005       B no answer"), "{text}");
         assert!(text.contains("0      shard A      2.0 %"), "{text}");
         assert!(text.contains(" 12.0 MiB  hash   carts"), "{text}");
+        assert!(text.contains("\nsync             4.20     4.20"), "{text}");
+        assert!(text.contains("\napply               -        -"), "{text}");
+        assert!(text.contains("  3.0 MiB           1 key  [2] user:"), "{text}");
         assert!(lines[23].starts_with(" q  quit"), "{text}");
     }
 

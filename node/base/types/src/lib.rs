@@ -1,5 +1,5 @@
-//! Hash slots, identifiers, log positions and checksums, shared by the state machines, the storage
-//! layer and the tools.
+//! Hash slots, identifiers, log positions, checksums and histograms, shared by the state machines,
+//! the storage layer and the tools.
 //!
 //! ```
 //! use quoris_types::{Slot, SlotRange};
@@ -20,6 +20,8 @@ extern crate alloc;
 pub mod colocation;
 mod crc64;
 mod ids;
+pub mod latency;
+pub mod observer;
 mod raft;
 mod reply_code;
 mod size_class;

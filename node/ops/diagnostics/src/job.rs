@@ -11,6 +11,8 @@ use crate::{
 
 /// The command that lists all active and recently finished jobs.
 pub const STATUS_COMMAND: [&str; 4] = ["CLUSTER", "MIGRATION", "STATUS", "ALL"];
+/// Returns the same jobs in the form of Valkey. The permission for it allows no changes.
+pub const READ_ONLY_STATUS_COMMAND: [&str; 2] = ["CLUSTER", "GETSLOTMIGRATIONS"];
 
 /// An active or finished slot migration.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -58,6 +60,9 @@ pub enum JobState {
 
 impl JobState {
     fn parse(name: String) -> Self {
+        if name == "success" {
+            return Self::Completed;
+        }
         let known = [Self::Streaming, Self::Sealed, Self::Paused, Self::Completed, Self::Cancelled];
         known.into_iter().find(|state| state.name() == name).unwrap_or(Self::Other(name))
     }
@@ -108,8 +113,8 @@ impl MigrationJob {
         let text = |name: &str| reply.field(name)?.text();
         let number = |name: &str| text(name).and_then(|digits| digits.parse().ok()).unwrap_or(0);
         Some(Self {
-            id: text("id")?,
-            slots: parse_slots(&text("slots")?)?,
+            id: text("id").or_else(|| text("name"))?,
+            slots: parse_slots(&text("slots").or_else(|| text("slot_ranges"))?)?,
             source: text("source")?,
             dest: text("dest")?,
             state: JobState::parse(text("state")?),
@@ -120,7 +125,7 @@ impl MigrationJob {
             bytes_per_second: number("bytes_per_second"),
             started_ms: number("started_ms"),
             ended_ms: number("ended_ms"),
-            last_error: text("last_error").unwrap_or_default(),
+            last_error: text("last_error").or_else(|| text("message")).unwrap_or_default(),
         })
     }
 }
@@ -130,7 +135,7 @@ pub fn total_slots<'a>(jobs: impl IntoIterator<Item = &'a MigrationJob>) -> usiz
     jobs.into_iter().map(|job| slot_count(&job.slots)).sum()
 }
 
-/// Parses the reply to `CLUSTER MIGRATION STATUS ALL`.
+/// Parses the reply to [`STATUS_COMMAND`] or [`READ_ONLY_STATUS_COMMAND`].
 ///
 /// # Errors
 /// Returns an error if a job lacks a required field or has invalid slots.

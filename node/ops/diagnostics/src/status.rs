@@ -357,14 +357,15 @@ pub fn info_number<N: FromStr>(fields: &Fields, name: &str) -> Option<N> {
 
 /// Sums `db0:keys=3,expires=0,…` over the databases.
 pub fn key_count(info: &Fields) -> u64 {
-    let databases = info.iter().filter(|(name, _)| {
-        name.strip_prefix("db").is_some_and(|rest| rest.parse::<u32>().is_ok())
-    });
-    databases
-        .filter_map(|(_, value)| {
-            value.split(',').find_map(|part| part.strip_prefix("keys="))?.parse::<u64>().ok()
-        })
-        .sum()
+    databases(info).map(|(_, key_count)| key_count).sum()
+}
+
+/// Returns the databases that have keys, each with their number.
+pub fn databases(info: &Fields) -> impl Iterator<Item = (u16, u64)> {
+    info.iter().filter_map(|(name, value)| {
+        let key_count = value.split(',').find_map(|part| part.strip_prefix("keys="))?;
+        Some((name.strip_prefix("db")?.parse().ok()?, key_count.parse().ok()?))
+    })
 }
 
 #[cfg(any(test, feature = "fixture"))]

@@ -14,6 +14,7 @@ use quoris_interop::psync::Psync;
 use quoris_interop::upstream::Upstream;
 use quoris_shard::{Service, Shard};
 use quoris_storage::{ArchiveWatermark, Disk, Meta};
+use quoris_types::latency::Latencies;
 use tokio::sync::{Notify, watch};
 
 use crate::configured_settings::ConfiguredSettings;
@@ -85,6 +86,14 @@ impl Server {
     /// longer takes over the leadership of its shard.
     pub fn prepare_stop(&self) {
         self.shard.try_group().inspect(|group| group.prepare_stop());
+    }
+
+    /// Returns the histograms since the start or since `CONFIG RESETSTAT`.
+    pub(crate) fn latencies(&self) -> Latencies {
+        let group = self.shard.try_group();
+        let mut latencies = group.map(|group| group.latencies()).unwrap_or_default();
+        latencies.add(&self.gateway.stats.latencies.borrow());
+        latencies
     }
 
     /// Returns a receiver that holds the exit reason once a stop has been requested.

@@ -11,7 +11,7 @@ const INTRODUCTION: &str = "\
 # Server commands
 
 This page lists the connection, pub/sub, transaction, server and cluster commands. Data commands
-are on [a separate page](commands.md). Names, arguments and errors are those of Redis 7.2, and
+are on [a separate page](commands.md). Names, arguments and errors are those of Redis 8.8, and
 `since` is the Redis (or Valkey) release that introduced the command. The last column lists
 differences from Redis.
 

@@ -84,5 +84,5 @@ pub use self::routing::cross_slot::CrossSlotStats;
 pub use self::routing::min_replicas::{Followers, MinReplicas};
 pub use self::routing::{MasterLink, Routes, Routing};
 pub use self::session::unauthenticated::EvictionQueue;
-pub use self::telemetry::stats::{CommandStats, Histogram, Stats, TrafficCounter};
+pub use self::telemetry::stats::{CommandStats, Stats, TrafficCounter};
 pub use self::telemetry::{process, trace};

@@ -10,6 +10,7 @@ use quoris_resp::Protocol;
 use quoris_transactions::TransactionId;
 use quoris_transactions::locks::LockId;
 use quoris_transactions::participant::{Origin, StepReply};
+use quoris_types::latency::Stage;
 use quoris_types::{LogIndex, RaftId};
 use tokio::time::Instant;
 
@@ -245,6 +246,8 @@ pub trait Frontend: 'static {
         read_keys: &[Vec<u8>],
     );
 
+    fn record_latency(&self, stage: Stage, duration: Duration);
+
     /// Called when a batch is proposed. Returns its times if it is to be traced.
     fn on_batch_proposed(&self) -> Option<BatchTimes>;
 
@@ -296,7 +299,6 @@ pub trait ReplySink<C> {
     /// It is empty if the command has blocked.
     fn end_reply(&mut self, call: &Call<'_, C>, output: &mut Vec<u8>, reply_start: usize);
 
-    /// Ends the sequence. For a batch that has been answered, `batch` is its number of commands and
-    /// the time when it received the first.
-    fn finish(self, batch: Option<(usize, Instant)>);
+    /// Ends the sequence, and returns how long it has taken.
+    fn finish(self) -> Duration;
 }

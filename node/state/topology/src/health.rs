@@ -137,6 +137,11 @@ pub struct GroupHealth {
     /// entry as leader; lists the members that have written that entry to their logs, including
     /// learners and the leader.
     pub probe: Option<Vec<String>>,
+    /// The median time that the node's latest appends to a shard's log took to become durable.
+    pub sync_us: Option<u64>,
+    /// On a leader, the shortest recent round trip to each other member, without the time for which
+    /// that member held the request.
+    pub round_trips_us: BTreeMap<String, u64>,
 }
 
 /// A peer that does not answer on the bus.

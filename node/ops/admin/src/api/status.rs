@@ -6,7 +6,7 @@ use std::time::Duration;
 use quoris_commands::admin::Member;
 use quoris_diagnostics::COMMANDS;
 use quoris_diagnostics::address::Address;
-use quoris_diagnostics::job::{self, MigrationJob, STATUS_COMMAND};
+use quoris_diagnostics::job::{self, MigrationJob, READ_ONLY_STATUS_COMMAND};
 use quoris_diagnostics::json::StatusDocument;
 use quoris_diagnostics::status::{ClusterStatus, Fields, NodeReport, ReportError};
 use quoris_resp::Reply;
@@ -42,7 +42,7 @@ pub(super) async fn fetch(access: &Access) -> Result<Vec<u8>, ApiError> {
     let members = access.registry.members().await;
     let local_ids = access.registry.running_ids();
     let mut commands = report_commands();
-    commands.push(command(&STATUS_COMMAND));
+    commands.push(command(&READ_ONLY_STATUS_COMMAND));
     let started_at = Instant::now();
     let (mut reports, mut job_replies) = (BTreeMap::new(), Vec::new());
     for (member, result) in access.run_on_members(members, commands, TIMEOUT).await {

@@ -7,6 +7,7 @@
 </script>
 
 <script lang="ts">
+  import type { Snippet } from 'svelte'
   import { formatDate, formatTime } from '../lib/format'
 
   type Props = {
@@ -21,8 +22,12 @@
     marks?: Mark[]
     /** For each time, whether its values lack some nodes. */
     incomplete?: boolean[]
+    /** It takes a whole row of its grid. */
+    isWide?: boolean
+    /** How to read the chart. */
+    children?: Snippet
   }
-  const { title, times, lines, format, yMax, base = 10, marks = [], incomplete = [] }: Props = $props()
+  const { title, times, lines, format, yMax, base = 10, marks = [], incomplete = [], isWide = false, children }: Props = $props()
 
   const HEIGHT = 128
   let width = $state(400)
@@ -86,7 +91,7 @@
   }
 </script>
 
-<figure class="card">
+<figure class={['card', isWide && 'wide']}>
   <figcaption>
     <h2>{title}</h2>
     <span class="small muted">{hoverLabel}</span>
@@ -124,23 +129,28 @@
     </svg>
     <div class="ticks small muted" aria-hidden="true">{#each ticks as at (at)}<span>{formatTick(at)}</span>{/each}</div>
   </div>
+  {#if children}<p class="muted small">{@render children()}</p>{/if}
 </figure>
 
 <style>
   figure { margin: 0; padding: 14px 16px 10px; }
   figcaption { display: flex; gap: 10px; align-items: baseline; flex-wrap: wrap; min-height: 25px; }
-  ul { display: flex; gap: 14px; margin-left: auto; }
+  ul { display: flex; flex-wrap: wrap; gap: 0 14px; margin-left: auto; }
   li { display: flex; gap: 6px; align-items: baseline; }
-  li i { width: 14px; border-top: 2px solid var(--accent); align-self: center; }
-  li.line1 i { border-top-style: dashed; }
-  li.line2 i { border-top-style: dotted; }
+  li i { width: 14px; border-top: 2px solid var(--stroke); align-self: center; }
+  li.line1 i, li.line3 i { border-top-style: dashed; }
+  li.line2 i, li.line4 i { border-top-style: dotted; }
+  figure { --stroke: var(--accent); }
+  .line3 { --stroke: var(--warn); }
+  .line4 { --stroke: var(--text); }
+  .wide { grid-column: 1 / -1; }
   .plot { position: relative; margin-top: 6px; }
   .axis-max { position: absolute; top: 6px; left: 0; background: var(--surface); padding-right: 4px; pointer-events: none; }
   svg { width: 100%; touch-action: pan-y; }
   path { fill: none; }
-  .curve { stroke: var(--accent); stroke-width: 1.6; stroke-linejoin: round; }
-  .curve.line1 { stroke-dasharray: 5 3; }
-  .curve.line2 { stroke-dasharray: 1.5 3; stroke-linecap: round; }
+  .curve { stroke: var(--stroke); stroke-width: 1.6; stroke-linejoin: round; }
+  .curve.line1, .curve.line3 { stroke-dasharray: 5 3; }
+  .curve.line2, .curve.line4 { stroke-dasharray: 1.5 3; stroke-linecap: round; }
   .incomplete { fill: var(--warn-soft); }
   .area { fill: var(--accent); opacity: 0.1; }
   .grid, .axis { stroke: var(--line); }

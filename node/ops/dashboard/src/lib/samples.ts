@@ -25,6 +25,12 @@ export type Metrics = {
   p50: number | null
   p99: number | null
   p999: number | null
+  /** This and the following four are the p99 of each stage of a request. */
+  forward: number | null
+  wait: number | null
+  replicate: number | null
+  sync: number | null
+  apply: number | null
   received: number
   sent: number
 }
@@ -38,7 +44,7 @@ const max = (nodeSamples: Sample[], name: string) => Math.max(...nodeSamples.map
 function aggregate(nodeSamples: Sample[]): Metrics {
   const hits = sum(nodeSamples, 'hits_per_second')
   const lookups = hits + sum(nodeSamples, 'misses_per_second')
-  // A latency of zero means that no commands ran.
+  // A latency of zero means that nothing was measured.
   const latency = (name: string) => max(nodeSamples, name) / 1e3 || null
   return {
     operations: sum(nodeSamples, 'commands_per_second'),
@@ -50,13 +56,21 @@ function aggregate(nodeSamples: Sample[]): Metrics {
     p50: latency('latency_p50_ns'),
     p99: latency('latency_p99_ns'),
     p999: latency('latency_p999_ns'),
+    forward: latency('forward_p99_ns'),
+    wait: latency('wait_p99_ns'),
+    replicate: latency('replicate_p99_ns'),
+    sync: latency('sync_p99_ns'),
+    apply: latency('apply_p99_ns'),
     received: sum(nodeSamples, 'bytes_in_per_second'),
     sent: sum(nodeSamples, 'bytes_out_per_second'),
   }
 }
 
-const mean = (samples: Sample[]): Sample =>
-  Object.fromEntries(Object.keys(samples[0]!).map((name) => [name, sum(samples, name) / samples.length]))
+/** A latency is averaged only over the samples that have measured one. */
+function mean(samples: Sample[]): Sample {
+  const count = (name: string) => (name.endsWith('_ns') ? samples.filter((sample) => sample[name]).length || 1 : samples.length)
+  return Object.fromEntries(Object.keys(samples.at(-1)!).map((name) => [name, sum(samples, name) / count(name)]))
+}
 
 function parseSamples({ reply }: NodeReply): TimedSample[] {
   return items(reply).map(fields).map(({ time, json }) => ({ at: Number(time), sample: JSON.parse(text(json)) }))

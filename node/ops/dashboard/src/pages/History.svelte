@@ -19,6 +19,7 @@
   }
   /** Charts start at the first sample, but show at least this many steps. */
   const POINTS_MIN = 30
+  const STAGES = ['forward', 'wait', 'replicate', 'sync', 'apply'] as const
 
   const span = new Choice('span', SPANS)
   /** The ID of a shard or of a node. Empty for all nodes. */
@@ -78,6 +79,10 @@
       <div class="plots">
         <Plot title="Commands per second" {...shared} lines={[line('', 'operations')]} format={formatCompact} />
         <Plot title="Latency" {...shared} lines={[line('p50', 'p50'), line('p99', 'p99'), line('p99.9', 'p999')]} format={formatMicros} />
+        <Plot title="Where the time goes (p99)" {...shared} lines={STAGES.map((stage) => line(stage, stage))} format={formatMicros} isWide>
+          Each line is the slowest node. A slow disk raises <em>sync</em>, and a slow link raises <em>replicate</em> but not <em>sync</em>.
+          <em>Forward</em> includes the other stages.
+        </Plot>
         <Plot title="Memory" base={1024} {...shared} lines={[line('', 'memory')]} format={formatBytes} />
         <Plot title="Hit ratio" {...shared} lines={[line('', 'hitRatio')]} format={formatPercent} yMax={1} />
         <Plot title="Maximum replication lag (entries)" {...shared} lines={[line('', 'lag')]} format={formatCompact} />

@@ -6,6 +6,7 @@ mod audit;
 mod colocation;
 mod consistency;
 mod jobs;
+mod latency;
 mod nodes;
 mod raft;
 mod recovery;
@@ -20,6 +21,7 @@ pub use self::archive::check_archive_coverage;
 pub use self::audit::audit;
 pub use self::colocation::{cross_slot_requests, cross_slot_scripts};
 pub use self::jobs::diagnose_migrations;
+pub use self::latency::diagnose_latency;
 pub use self::nodes::check_shard_time_ahead;
 use crate::{health::GroupStatus, status::ClusterStatus};
 
@@ -89,7 +91,8 @@ pub fn worst_severity(findings: &[Finding]) -> Option<Severity> {
     severities.max().filter(|severity| *severity > Severity::Advice)
 }
 
-/// Runs all checks except [`diagnose_migrations`] and returns the findings, most severe first.
+/// Runs all checks except [`diagnose_migrations`] and [`diagnose_latency`], and returns the findings,
+/// most severe first.
 pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = diagnose_service(status);
     findings.extend(audit(status));

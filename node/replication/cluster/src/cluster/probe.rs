@@ -103,6 +103,7 @@ impl Cluster {
         let Some(group) = group else { return GroupHealth::default() };
         let raft_state = group.watch().borrow().clone();
         let leader = group.live_leader();
+        let round_trips = group.network_times().into_iter();
         GroupHealth {
             term: raft_state.term,
             leader: leader.map(|leader| self.view.member_name(leader)),
@@ -115,6 +116,10 @@ impl Cluster {
             is_out_of_space: group.is_out_of_space(),
             transfer_obstacle: group.transfer_obstacle(),
             probe: None,
+            sync_us: group.recent_sync_time().map(|time| time.as_micros() as u64),
+            round_trips_us: round_trips
+                .map(|(member, time)| (self.view.member_name(member), time.as_micros() as u64))
+                .collect(),
         }
     }
 

@@ -112,7 +112,7 @@ impl GroupHandle {
         Some(progress.keys().copied().partition(has_entry))
     }
 
-    fn is_acknowledging(&self, member: RaftId) -> bool {
+    pub(super) fn is_acknowledging(&self, member: RaftId) -> bool {
         member == self.0.me || self.has_acknowledged_within(member, self.0.timing.election_max * 3)
     }
 

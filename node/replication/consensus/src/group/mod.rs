@@ -8,6 +8,7 @@ mod export;
 mod fetch_snapshot;
 mod force;
 mod health;
+mod latency;
 mod leader_probe;
 mod membership;
 mod proposer;

@@ -10,6 +10,7 @@ mod memory;
 mod meta;
 mod segments;
 pub(crate) mod size;
+mod sync_times;
 #[cfg(test)]
 mod tests;
 mod vote;
@@ -28,6 +29,7 @@ pub use self::membership::was_in_memory;
 pub(crate) use self::memory::MemoryLog;
 pub(crate) use self::meta::MetaLogStore;
 pub(crate) use self::segments::SegmentStore;
+pub(crate) use self::sync_times::SyncTimes;
 pub(crate) use self::vote::{VoteStore, newer_vote};
 use crate::disk::health::DiskHealth;
 use crate::timeline::EntryTimeline;
@@ -61,6 +63,14 @@ impl LogStore {
     pub(crate) fn purged(&self) -> Option<LogIndex> {
         match self {
             Self::Segments(store) => store.purged(),
+            Self::Meta(_) | Self::Memory(_) => None,
+        }
+    }
+
+    /// `None` unless the log is in segments.
+    pub(crate) fn sync_times(&self) -> Option<&SyncTimes> {
+        match self {
+            Self::Segments(store) => Some(store.sync_times()),
             Self::Meta(_) | Self::Memory(_) => None,
         }
     }

@@ -15,8 +15,9 @@ use quoris_storage::log::{ObsoleteFiles, Purge, Purged};
 use quoris_storage::{Log, LogError, Syncer};
 use quoris_types::{LogIndex, LogPosition, Term};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-use super::{LogBounds, READ_BATCH_BYTES, VoteStore, clamp_range};
+use super::{LogBounds, READ_BATCH_BYTES, SyncTimes, VoteStore, clamp_range};
 use crate::disk::fault::GroupFault;
 use crate::log::cache_retention::LogCacheRetention;
 use crate::timeline::{EntryTimeline, Stage};
@@ -42,6 +43,7 @@ struct Inner {
     vote_store: VoteStore,
     bounds: LogBounds,
     timeline: EntryTimeline,
+    sync_times: SyncTimes,
     cache_retention: LogCacheRetention,
     fault: GroupFault,
     offload: Offload,
@@ -67,6 +69,7 @@ impl SegmentStore {
             vote_store,
             bounds,
             timeline,
+            sync_times: SyncTimes::default(),
             cache_retention,
             fault,
             offload,
@@ -80,6 +83,10 @@ impl SegmentStore {
 
     pub(crate) fn timeline(&self) -> EntryTimeline {
         self.0.timeline.clone()
+    }
+
+    pub(crate) fn sync_times(&self) -> &SyncTimes {
+        &self.0.sync_times
     }
 
     /// The last index that was purged.
@@ -249,6 +256,7 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
         {
             quoris_env::spawn(evict_when_applied(Arc::downgrade(&self.0), large.index));
         }
+        let started_at = Instant::now();
         let ticket = {
             let mut log = self.log();
             log.append(&records).map_err(|error| self.0.fault.raise("append to the log", error))?;
@@ -262,7 +270,9 @@ impl RaftLogStorage<TypeConfig> for SegmentStore {
         self.0.timeline.record(Stage::Written, last);
         let (fault, timeline) = (self.0.fault.clone(), self.timeline());
         let syncer = self.0.syncer.lock().expect("the mutex is not poisoned").clone();
+        let sync_times = self.0.sync_times.clone();
         syncer.submit(ticket, move |synced| {
+            sync_times.record(started_at);
             timeline.record(Stage::Durable, last);
             callback.io_completed(synced.map_err(|error| fault.raise("sync the log", error)));
         });

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quoris_types::latency::Histogram;
 use quoris_types::{LogIndex, RaftId};
 
 use crate::network::round_trip::{RoundTrip, RoundTripEstimator};
@@ -20,6 +21,8 @@ struct State {
     matched: BTreeMap<RaftId, LogIndex>,
     /// The follower that most recently counted toward a quorum.
     last_needed: Option<RaftId>,
+    /// The round trips of the entries that were sent to that follower.
+    replication_times: Histogram,
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +50,9 @@ impl Followers {
         has_apply_backlog: bool,
     ) {
         let mut state = self.state();
+        if sample.has_entries && state.last_needed == Some(follower) {
+            state.replication_times.record_duration(sample.total());
+        }
         let replies = state.replies.entry(follower).or_default();
         (replies.received_at, replies.has_apply_backlog) = (sample.received_at, has_apply_backlog);
         replies.round_trips.record(sample);
@@ -73,6 +79,23 @@ impl Followers {
         let state = self.state();
         let replies = state.last_needed.and_then(|follower| state.replies.get(&follower));
         replies.map_or(1, |replies| replies.round_trips.pipeline_depth())
+    }
+
+    pub(crate) fn replication_times(&self) -> Histogram {
+        self.state().replication_times.clone()
+    }
+
+    pub(crate) fn reset_replication_times(&self) {
+        self.state().replication_times = Histogram::default();
+    }
+
+    pub(crate) fn network_times(&self) -> BTreeMap<RaftId, Duration> {
+        let state = self.state();
+        state
+            .replies
+            .iter()
+            .map(|(id, replies)| (*id, replies.round_trips.network_time()))
+            .collect()
     }
 
     pub(crate) fn has_apply_backlog(&self, follower: RaftId) -> bool {

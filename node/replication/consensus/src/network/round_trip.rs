@@ -30,6 +30,12 @@ pub(crate) struct RoundTrip {
     pub(crate) has_entries: bool,
 }
 
+impl RoundTrip {
+    pub(crate) fn total(&self) -> Duration {
+        self.received_at.saturating_sub(self.sent_at)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct RoundTripEstimator {
     /// The shortest network time in the current and the previous period.
@@ -42,7 +48,7 @@ pub(crate) struct RoundTripEstimator {
 
 impl RoundTripEstimator {
     pub(crate) fn record(&mut self, sample: RoundTrip) {
-        let total = sample.received_at.saturating_sub(sample.sent_at);
+        let total = sample.total();
         // The two durations were measured by different clocks.
         let network_time = total.saturating_sub(sample.ack_delay);
         if sample.received_at >= self.period_end {
@@ -57,6 +63,10 @@ impl RoundTripEstimator {
             let service_time = total.saturating_sub(self.network_time);
             self.service_time = (self.service_time * 7 + service_time) / 8;
         }
+    }
+
+    pub(crate) fn network_time(&self) -> Duration {
+        self.network_time
     }
 
     /// The number of entries that keeps the follower busy without queueing; at least 1.

@@ -25,53 +25,70 @@ pub(super) struct Resolution {
 }
 
 macro_rules! sample {
-    ($($(#[$doc:meta])* $field:ident),+ $(,)?) => {
-        /// The main metrics at one time, or their means over a span.
+    (
+        values { $($(#[$value_doc:meta])* $value:ident,)+ }
+        latencies { $($(#[$latency_doc:meta])* $latency:ident,)+ }
+    ) => {
+        /// The main metrics at one time, or their means over a span. A latency is in nanoseconds,
+        /// and 0 if nothing was measured.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(default)]
         pub struct Sample {
-            $($(#[$doc])* pub $field: u64,)+
+            $($(#[$value_doc])* pub $value: u64,)+
+            $($(#[$latency_doc])* pub $latency: u64,)+
         }
 
         impl Sample {
-            /// Returns the means, rounded to the nearest integer. All zero for an empty slice.
             pub(super) fn mean(samples: &[Sample]) -> Sample {
-                let count = (samples.len() as u64).max(1);
                 Sample {
-                    $($field: (samples.iter().map(|sample| sample.$field).sum::<u64>() + count / 2) / count,)+
+                    $($value: mean(samples.iter().map(|sample| sample.$value)),)+
+                    $($latency: mean(samples.iter().map(|sample| sample.$latency).filter(|nanos| *nanos > 0)),)+
                 }
             }
         }
     };
 }
 
+/// Rounds to the nearest integer. Returns 0 if there are no values.
+fn mean(values: impl Iterator<Item = u64> + Clone) -> u64 {
+    let count = (values.clone().count() as u64).max(1);
+    (values.sum::<u64>() + count / 2) / count
+}
+
 sample! {
-    /// Commands per second.
-    commands_per_second,
-    /// Bytes from clients per second.
-    bytes_in_per_second,
-    /// Bytes to clients per second.
-    bytes_out_per_second,
-    /// Bytes that the process has allocated.
-    memory_bytes,
-    /// Keys over all databases.
-    keys,
-    /// Connected clients.
-    clients,
-    /// Replication lag in entries: on a leader, that of its slowest follower; on a follower, the
-    /// entries that are committed but not applied.
-    lag_entries,
-    /// Keyspace hits per second.
-    hits_per_second,
-    /// Keyspace misses per second.
-    misses_per_second,
-    /// Median time from the arrival of a command to its reply, in nanoseconds. For writes this
-    /// includes the wait for the commit.
-    latency_p50_ns,
-    /// The 99th percentile of the same latency.
-    latency_p99_ns,
-    /// The 99.9th percentile of the same latency.
-    latency_p999_ns,
+    values {
+        /// Commands per second.
+        commands_per_second,
+        /// Bytes from clients per second.
+        bytes_in_per_second,
+        /// Bytes to clients per second.
+        bytes_out_per_second,
+        /// Bytes that the process has allocated.
+        memory_bytes,
+        /// Keys over all databases.
+        keys,
+        /// Connected clients.
+        clients,
+        /// Replication lag in entries: on a leader, that of its slowest follower; on a follower, the
+        /// entries that are committed but not applied.
+        lag_entries,
+        /// Keyspace hits per second.
+        hits_per_second,
+        /// Keyspace misses per second.
+        misses_per_second,
+    }
+    latencies {
+        /// The median latency of requests.
+        latency_p50_ns,
+        latency_p99_ns,
+        latency_p999_ns,
+        /// This and the following are the [parts](quoris_types::latency::Stage) of that latency.
+        forward_p99_ns,
+        wait_p99_ns,
+        replicate_p99_ns,
+        sync_p99_ns,
+        apply_p99_ns,
+    }
 }
 
 #[cfg(test)]
@@ -84,6 +101,13 @@ mod tests {
         assert_eq!(Sample::mean(&[sample(1), sample(2)]), sample(2));
         assert_eq!(Sample::mean(&[sample(1), sample(1), sample(2)]), sample(1));
         assert_eq!(Sample::mean(&[]), Sample::default());
+    }
+
+    #[test]
+    fn idle_periods_do_not_lower_a_latency() {
+        let busy = Sample { commands_per_second: 8, latency_p99_ns: 5_000, ..Sample::default() };
+        let expected = Sample { commands_per_second: 4, ..busy };
+        assert_eq!(Sample::mean(&[busy, Sample::default()]), expected);
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use quoris_env::event_log::{Query, QueryKind, SAMPLE_PERIOD, Sample};
-use quoris_gateway::Histogram;
 use quoris_types::LogIndex;
+use quoris_types::latency::{Latencies, Stage};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::server::Server;
@@ -48,35 +48,27 @@ struct Counters {
     bytes_out: u64,
     hits: u64,
     misses: u64,
-    latency: Histogram,
-    commit_latency: Histogram,
+    latencies: Latencies,
 }
 
 impl Counters {
     fn collect(server: &Server) -> Self {
         let stats = &server.gateway.stats;
         let engine = server.shard.engine_stats();
-        let mut latency = Histogram::default();
-        stats.for_each_command(|_, command| {
-            command.latency.iter().for_each(|histogram| latency.add(histogram))
-        });
         Counters {
             commands: stats.commands_processed.get(),
             bytes_in: stats.bytes_in.get(),
             bytes_out: stats.bytes_out.get(),
             hits: engine.hits,
             misses: engine.misses,
-            latency,
-            commit_latency: stats.commit_latency.borrow().clone(),
+            latencies: server.latencies(),
         }
     }
 }
 
 fn build_sample(server: &Server, before: &Counters, now: &Counters) -> Sample {
-    // Commands that waited for a commit are in both histograms. Which execution times are theirs is
-    // not known; dropping the shortest never understates a percentile.
-    let committed = now.commit_latency.since(&before.commit_latency);
-    let latency = now.latency.since(&before.latency).replace_shortest(&committed);
+    let latencies = now.latencies.since(&before.latencies);
+    let p99 = |stage: Stage| latencies[stage].percentile(0.99);
     let rate = |before: u64, now: u64| now.saturating_sub(before) / SAMPLE_PERIOD.as_secs();
     Sample {
         commands_per_second: rate(before.commands, now.commands),
@@ -92,9 +84,14 @@ fn build_sample(server: &Server, before: &Counters, now: &Counters) -> Sample {
         lag_entries: replication_lag(server),
         hits_per_second: rate(before.hits, now.hits),
         misses_per_second: rate(before.misses, now.misses),
-        latency_p50_ns: latency.percentile(0.5),
-        latency_p99_ns: latency.percentile(0.99),
-        latency_p999_ns: latency.percentile(0.999),
+        latency_p50_ns: latencies[Stage::Request].percentile(0.5),
+        latency_p99_ns: p99(Stage::Request),
+        latency_p999_ns: latencies[Stage::Request].percentile(0.999),
+        forward_p99_ns: p99(Stage::Forward),
+        wait_p99_ns: p99(Stage::Wait),
+        replicate_p99_ns: p99(Stage::Replicate),
+        sync_p99_ns: p99(Stage::Sync),
+        apply_p99_ns: p99(Stage::Apply),
     }
 }
 

@@ -38,7 +38,7 @@ const GET: NodeCommand = NodeCommand::new(
         .flags(FLAGS)
         .complexity("O(N) where N is the number of entries returned")
         .tips(&[ALL_NODES, NONDETERMINISTIC])
-        .traits(Traits::DASHBOARD_POLL),
+        .traits(Traits::OBSERVER_POLL),
     get,
 )
 .requirement(Requirement::Lease);

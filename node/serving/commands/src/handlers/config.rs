@@ -53,7 +53,7 @@ const GET: NodeCommand = NodeCommand::infallible(
         .sub_args(&[string("parameter").multiple()])
         .complexity("O(N) when N is the number of configuration parameters provided")
         .redis_difference("Omits secrets unless the user may run `CONFIG SET`.")
-        .traits(Traits::DASHBOARD_POLL),
+        .traits(Traits::OBSERVER_POLL),
     get,
 )
 .requirement(Requirement::None);
@@ -158,6 +158,7 @@ fn may_read_secrets(cx: &NodeCx<'_>) -> bool {
 
 fn resetstat(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.stats.reset();
+    cx.server.shard.try_group().inspect(|group| group.reset_latencies());
     cx.gateway.refused_requests().reset();
     cx.gateway.contended.reset();
     cx.gateway.cross_slot_scripts.reset();

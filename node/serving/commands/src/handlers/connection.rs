@@ -44,7 +44,7 @@ const SELECT: NodeCommand = NodeCommand::new(
     Spec::new("select", Group::Connection, "1.0.0", "Changes the selected database.")
         .args(&[integer("index")])
         .flags(FAST)
-        .traits(Traits::IGNORES_PAUSE),
+        .traits(Traits::IGNORES_PAUSE.or(Traits::OBSERVER_POLL)),
     select,
 )
 .multi_role(MultiRole::Select)
@@ -77,7 +77,8 @@ const READONLY: NodeCommand = NodeCommand::new(
     Spec::new("readonly", Group::Cluster, "3.0.0", "Lets this connection read from followers.")
         .categories(Categories::CONNECTION)
         .redis_difference("Also accepted with `cluster-enabled no`.")
-        .flags(FAST),
+        .flags(FAST)
+        .traits(Traits::OBSERVER_POLL),
     readonly,
 )
 .pipelining(Pipelining::AtDispatch);

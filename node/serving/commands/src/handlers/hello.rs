@@ -29,7 +29,7 @@ const HELLO: NodeCommand = NodeCommand::new(
         .traits(Traits::CHANGES_CLIENT_SETTINGS)
         .traits(Traits::SETS_PROTOCOL)
         .traits(Traits::IGNORES_PAUSE)
-        .traits(Traits::DASHBOARD_POLL)
+        .traits(Traits::OBSERVER_POLL)
         .secrets(credentials),
     hello,
 );

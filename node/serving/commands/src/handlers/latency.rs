@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use quoris_engine::spec::{Flags, Group, Spec, string};
 use quoris_engine::{Args, CommandError, Result};
 use quoris_gateway::registry::{CommandEntry, NodeReply};
-use quoris_gateway::{CommandStats, Histogram, Outcome};
+use quoris_gateway::{CommandStats, Outcome};
 use quoris_resp::{Reply, Writer};
+use quoris_types::latency::Histogram;
 
 use super::help;
 use crate::all_nodes::merge;
@@ -272,7 +273,6 @@ fn merge_histograms(_: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
 
 #[cfg(test)]
 mod tests {
-    use quoris_gateway::Histogram;
 
     use super::redis_buckets;
 

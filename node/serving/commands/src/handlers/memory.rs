@@ -76,7 +76,7 @@ const USAGE: NodeCommand = NodeCommand::reading(
             integer("count").after("SAMPLES").optional(),
         ])
         .complexity("O(N) where N is the number of samples.")
-        .traits(Traits::NO_KEYMISS),
+        .traits(Traits::NO_KEYMISS.or(Traits::OBSERVER_POLL)),
     usage,
 );
 

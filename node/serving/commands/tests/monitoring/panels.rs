@@ -91,9 +91,9 @@ pub const ROWS: &[Row] = &[
             ),
             stat_panel(
                 "p99 latency",
-                Number(10_000.0, 100_000.0),
-                "µs",
-                &[("histogram_quantile(0.99, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "")],
+                Number(0.025, 0.25),
+                "s",
+                &[("histogram_quantile(0.99, sum by (le) (rate(quoris_request_duration_seconds_bucket[$__rate_interval])))", "")],
             ),
             stat_panel(
                 "Highest memory usage",
@@ -119,13 +119,25 @@ pub const ROWS: &[Row] = &[
                 &[("rate(redis_commands_processed_total[$__rate_interval])", NODE)],
             ),
             time_series(
-                "Command latency",
-                "µs",
+                "Request latency",
+                "s",
                 &[
-                    ("histogram_quantile(0.5, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "p50"),
-                    ("histogram_quantile(0.99, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "p99"),
-                    ("histogram_quantile(0.999, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "p99.9"),
+                    ("histogram_quantile(0.5, sum by (le) (rate(quoris_request_duration_seconds_bucket[$__rate_interval])))", "p50"),
+                    ("histogram_quantile(0.99, sum by (le) (rate(quoris_request_duration_seconds_bucket[$__rate_interval])))", "p99"),
+                    ("histogram_quantile(0.999, sum by (le) (rate(quoris_request_duration_seconds_bucket[$__rate_interval])))", "p99.9"),
                 ],
+            )
+            .help("A request is a command or a pipeline. Its latency includes the commit."),
+            time_series(
+                "Where the time goes (p99)",
+                "s",
+                &[("max by (stage) (histogram_quantile(0.99, rate(quoris_stage_duration_seconds_bucket[$__rate_interval])) >= 0)", "{{stage}}")],
+            )
+            .help("The slowest node in each stage. A slow disk raises sync, and a slow link raises replicate but not sync. Forward includes the other stages."),
+            time_series(
+                "Log sync (p99)",
+                "s",
+                &[("histogram_quantile(0.99, rate(quoris_stage_duration_seconds_bucket{stage=\"sync\"}[$__rate_interval]))", NODE)],
             ),
             time_series(
                 "Time by command",

@@ -3,6 +3,7 @@
 mod limits;
 mod output;
 pub(crate) mod parking;
+mod requests;
 pub(crate) mod tasks;
 
 use std::cell::{Cell, RefCell};

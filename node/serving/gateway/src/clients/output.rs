@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use quoris_resp::Writer;
+use tokio::time::Instant;
 
 use super::{Clients, LARGE_OUTPUT_BYTES};
 use crate::session::{CloseState, Session};
@@ -22,6 +23,8 @@ pub(crate) struct Flusher {
     /// allocation.
     spare: RefCell<Vec<Rc<Session>>>,
     is_woken: Cell<bool>,
+    /// When the input that waits for the scheduled flush was first dispatched.
+    iteration_started_at: Cell<Option<Instant>>,
     waker: RefCell<Option<Waker>>,
 }
 
@@ -44,7 +47,18 @@ impl Flusher {
         if waker.as_ref().is_none_or(|waker| !waker.will_wake(cx.waker())) {
             *waker = Some(cx.waker().clone());
         }
+        self.iteration_started_at.set(None);
         self.is_woken.replace(false)
+    }
+
+    /// Runs `dispatch` for input that was read at `now`, and passes it the start of this event loop
+    /// iteration. The input has been waiting since then.
+    #[inline]
+    pub(crate) fn in_iteration<T>(&self, now: Instant, dispatch: impl FnOnce(Instant) -> T) -> T {
+        let started_at = self.iteration_started_at.get().unwrap_or(now);
+        let result = dispatch(started_at);
+        self.iteration_started_at.set(self.is_woken.get().then_some(started_at));
+        result
     }
 
     /// Whether no session has output scheduled.
@@ -153,6 +167,7 @@ impl Clients {
                 }
                 // Pub/sub messages keep accumulating even if the client does not read.
                 self.on_output_unsent(&session);
+                self.on_output_flushed(&session);
                 continue;
             }
             self.stats.socket_writes.set(self.stats.socket_writes.get() + 1);
@@ -169,6 +184,7 @@ impl Clients {
                 }
                 Poll::Pending => self.on_output_unsent(&session),
             }
+            self.on_output_flushed(&session);
         }
         *flusher.spare.borrow_mut() = dirty;
     }

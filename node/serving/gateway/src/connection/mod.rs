@@ -83,12 +83,7 @@ pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     if session.endpoint.is_encrypted {
         session.transport.shutdown();
     }
-    let has_only_polled = session.activity.has_only_polled();
-    if session.labels.is_dashboard() && has_only_polled {
-        gateway.stats.connections_received.subtract(1);
-        gateway.stats.bytes_in.subtract(session.activity.bytes_in());
-        gateway.stats.bytes_out.subtract(session.transport.bytes_out());
-    }
+    gateway.clients.on_connection_closed(&session);
     gateway.release_session(&session);
 }
 
@@ -149,6 +144,7 @@ impl Connection<'_> {
                 continue;
             }
             let has_more = ready!(self.poll_receive(cx));
+            session.request_timer.set_expects_input(has_more);
             if session.transport.close_state() != CloseState::Open || self.is_reading_while_parked()
             {
                 continue;
@@ -172,9 +168,22 @@ impl Connection<'_> {
         }
     }
 
-    /// Dispatches `input`, and forwards the commands of a standalone client.
+    /// Dispatches `input` as part of a timed request.
     #[inline]
     fn dispatch(&self, input: &[u8], now: Instant) -> Progress {
+        let timer = &self.session.request_timer;
+        let progress = self.gateway.clients.flusher.in_iteration(now, |arrived_at| {
+            timer.start(arrived_at);
+            self.run_or_forward(input, now)
+        });
+        if progress.consumed == 0 && progress.needs_input {
+            timer.cancel();
+        }
+        progress
+    }
+
+    #[inline]
+    fn run_or_forward(&self, input: &[u8], now: Instant) -> Progress {
         if self.session.is_sentinel() {
             return sentinel::process_input(self.gateway, self.session, input);
         }
@@ -383,7 +392,13 @@ impl Connection<'_> {
             return self.poll_receive_more(cx);
         }
         let mut buffer = self.gateway.read_buffer.borrow_mut();
-        let count = ready!(self.poll_read(cx, &mut buffer));
+        let Poll::Ready(count) = self.poll_read(cx, &mut buffer) else {
+            if !self.session.transport.is_output_held() {
+                // A request without a reply has no end.
+                self.session.request_timer.cancel();
+            }
+            return Poll::Pending;
+        };
         if count == 0 {
             self.session.transport.close_after_reply();
             return Poll::Ready(false);

@@ -140,7 +140,13 @@ impl Runner<'_> {
             return Some(StepResult::ParkAndRetry(ConnectionState::Batch));
         }
         let context = if is_in_multi { Context::Multi } else { Context::TopLevel };
-        self.gateway.acl.log_denied_command(session, entry, args, &denial, context);
+        // An observer tries every key that `SCAN` returns, which would displace all other entries.
+        let is_probe = matches!(denial.denial, Denial::Key(_))
+            && entry.has_trait(Traits::OBSERVER_POLL)
+            && session.labels.is_observer();
+        if !is_probe {
+            self.gateway.acl.log_denied_command(session, entry, args, &denial, context);
+        }
         if entry.multi_role == MultiRole::Exec && matches!(denial.denial, Denial::Key(_)) {
             return Some(self.abort_with_error(Some(entry), &denial.error, output));
         }

@@ -43,6 +43,7 @@ use std::rc::Rc;
 use quoris_bus::Work;
 use quoris_engine::PREFETCH_BATCH;
 use quoris_resp::{RequestParser, Writer};
+use quoris_types::latency::Stage;
 use tokio::time::Instant;
 
 pub(crate) use self::checks::LOCKS;
@@ -105,7 +106,9 @@ pub(crate) fn process_input(
             gateway.parked.delay_slow_clients(session, delay);
         }
     }
-    session.end_attempt(park_reason);
+    if let Some(waited) = session.end_attempt(park_reason, now) {
+        gateway.stats.record_latency(Stage::Wait, waited);
+    }
     if park_reason != ConnectionState::Ready {
         gateway.parked.park(session, park_reason);
     }

@@ -127,11 +127,11 @@ impl Runner<'_> {
     }
 
     fn time_node_command(&mut self, entry: &CommandEntry, args: &Args<'_>) -> Option<Duration> {
-        if self.session.labels.is_dashboard()
-            && (entry.has_trait(Traits::DASHBOARD_POLL) || entry.asks_status(args))
+        // The command may have just named the client.
+        if self.session.labels.is_observer()
+            && (entry.has_trait(Traits::OBSERVER_POLL) || entry.asks_status(args))
         {
-            self.session.activity.count_poll();
-            return Some(self.timer.after_uncounted_command());
+            return Some(self.timer.after_poll());
         }
         self.timer.after_command(entry)
     }

@@ -78,7 +78,8 @@ impl<'a> Runner<'a> {
             pop_count: 0,
             batched_reply_bytes: 0,
             has_deferred_message: false,
-            timer: CommandTimer::new(&gateway.stats, &gateway.instruments, now),
+            timer: CommandTimer::new(&gateway.stats, &gateway.instruments, now)
+                .omitting_polls(session.labels.is_observer()),
             command_count: 0,
             last_command: None,
         }
@@ -93,6 +94,7 @@ impl<'a> Runner<'a> {
         self.timer.flush();
         let session = self.session;
         session.activity.count_commands(self.command_count, self.last_command);
+        session.activity.count_polls(self.timer.poll_count());
         if session.standalone().is_some() {
             return self.has_joined_batch;
         }

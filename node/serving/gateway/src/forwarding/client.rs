@@ -12,6 +12,7 @@ use quoris_resp::{Writer, split_reply};
 use quoris_shard_api::{Client as _, ItemKind, Keys, Request, Transaction, parse_spans};
 use quoris_topology::ShardId;
 use quoris_types::LogIndex;
+use quoris_types::latency::Stage;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::RETRY_INTERVAL;
@@ -50,6 +51,13 @@ pub(crate) fn advance(gateway: &Rc<Gateway>, session: &Rc<Session>) {
         session.set_state(state);
         is_new
     };
+    if client.status() == Status::Idle
+        && let Some(started_at) = started_at
+        && session.request_timer.is_running()
+        && !session.labels.is_observer()
+    {
+        gateway.stats.record_latency(Stage::Forward, started_at.elapsed());
+    }
     let is_slow = |start: Instant| gateway.is_slow_response(start);
     match client.status() {
         Status::Idle if started_at.is_some_and(is_slow) => {

@@ -5,6 +5,7 @@ pub(crate) mod flush;
 mod replies;
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use quoris_engine::effects::Effect;
 use quoris_engine::scripting::Caller;
@@ -18,6 +19,7 @@ use quoris_shard_api::{
 use quoris_transactions::TransactionId;
 use quoris_transactions::locks::LockId;
 use quoris_transactions::participant::{Origin, StepReply};
+use quoris_types::latency::Stage;
 use tokio::time::Instant;
 
 use self::replies::Replies;
@@ -255,6 +257,11 @@ impl Frontend for Gateway {
         if call.client.tracking.tracks_reads() {
             self.tracking.track_script_reads(call.client, read_keys);
         }
+    }
+
+    #[inline]
+    fn record_latency(&self, stage: Stage, duration: Duration) {
+        self.stats.record_latency(stage, duration);
     }
 
     #[inline]

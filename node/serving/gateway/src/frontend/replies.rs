@@ -21,13 +21,15 @@ use crate::session::{Session, apply_reply_mode};
 /// The gateway's [`ReplySink`].
 pub struct Replies<'a> {
     gateway: &'a Rc<Gateway>,
+    started_at: Instant,
     timer: CommandTimer<'a>,
 }
 
 impl<'a> Replies<'a> {
     #[inline]
     pub(crate) fn new(gateway: &'a Rc<Gateway>, now: Instant) -> Self {
-        Replies { gateway, timer: CommandTimer::new(&gateway.stats, &gateway.instruments, now) }
+        let timer = CommandTimer::new(&gateway.stats, &gateway.instruments, now);
+        Replies { gateway, started_at: now, timer }
     }
 
     #[inline]
@@ -164,12 +166,9 @@ impl ReplySink<Session> for Replies<'_> {
     }
 
     #[inline]
-    fn finish(mut self, batch: Option<(usize, Instant)>) {
+    fn finish(mut self) -> Duration {
         self.timer.flush();
-        if let Some((call_count, received_at)) = batch {
-            let latency = self.timer.last_read_at().saturating_duration_since(received_at);
-            self.gateway.stats.record_commit(call_count as u64, latency);
-        }
         self.gateway.tracking.end_items();
+        self.timer.last_read_at().saturating_duration_since(self.started_at)
     }
 }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use quoris_engine::spec::Traits;
 use quoris_shard_api::{CommandInfo, ItemKind};
 use tokio::time::Instant;
 
@@ -20,6 +21,8 @@ pub(crate) struct CommandTimer<'a> {
     last_read_at: Instant,
     /// Time even cheap commands individually.
     time_individually: bool,
+    omits_polls: bool,
+    poll_count: u32,
     /// The command table indexes of the commands that have not been timed yet; the first `len` are
     /// valid.
     command_indexes: [u16; GROUP_SIZE],
@@ -33,9 +36,22 @@ impl<'a> CommandTimer<'a> {
             stats,
             last_read_at: started_at,
             time_individually: instruments.times_individually(),
+            omits_polls: false,
+            poll_count: 0,
             command_indexes: [0; GROUP_SIZE],
             len: 0,
         }
+    }
+
+    /// Leaves polls out of the statistics if the client is an [observer](quoris_types::observer).
+    #[inline]
+    pub(crate) fn omitting_polls(self, is_observer: bool) -> Self {
+        let time_individually = self.time_individually || is_observer;
+        CommandTimer { omits_polls: is_observer, time_individually, ..self }
+    }
+
+    pub(crate) fn poll_count(&self) -> u64 {
+        self.poll_count.into()
     }
 
     /// Call before a command runs.
@@ -52,14 +68,24 @@ impl<'a> CommandTimer<'a> {
         self.command_indexes[self.len] = entry.command_index;
         self.len += 1;
         if self.len == GROUP_SIZE || self.time_individually || !entry.is_cheap {
-            return self.flush();
+            return self.end_group(entry);
         }
         None
     }
 
+    #[inline(never)]
+    fn end_group(&mut self, last: &CommandInfo) -> Option<Duration> {
+        if self.omits_polls && last.command.spec.traits.has(Traits::OBSERVER_POLL) {
+            self.len -= 1;
+            return Some(self.after_poll());
+        }
+        self.flush()
+    }
+
     /// Replaces [`Self::after_command`] for a command that is left out of the statistics.
     #[cold]
-    pub(crate) fn after_uncounted_command(&mut self) -> Duration {
+    pub(crate) fn after_poll(&mut self) -> Duration {
+        self.poll_count += 1;
         let started_at = self.last_read_at;
         self.flush();
         self.last_read_at = Instant::now();

@@ -9,7 +9,7 @@ pub struct Activity {
     last_active_ms: Cell<u64>,
     last_command: Cell<Option<u16>>,
     command_count: Cell<u64>,
-    /// How many of those commands were status polls under the dashboard's name.
+    /// How many of those commands were polls under the name of an [observer](quoris_types::observer).
     poll_count: Cell<u64>,
     bytes_in: Cell<u64>,
     running_bytes: Cell<usize>,
@@ -56,13 +56,14 @@ impl Activity {
         self.command_count.update(|total| total.saturating_sub(count));
     }
 
-    pub(crate) fn count_poll(&self) {
-        self.poll_count.update(|count| count + 1);
+    #[inline]
+    pub(crate) fn count_polls(&self, count: u64) {
+        self.poll_count.update(|total| total + count);
     }
 
-    /// Whether all commands were status polls of the dashboard.
-    pub(crate) fn has_only_polled(&self) -> bool {
-        self.poll_count == self.command_count
+    /// The number of commands that were not polls.
+    pub(crate) fn ordinary_command_count(&self) -> u64 {
+        self.command_count.get().saturating_sub(self.poll_count.get())
     }
 
     pub(crate) fn bytes_in(&self) -> u64 {

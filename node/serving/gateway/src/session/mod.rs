@@ -18,6 +18,7 @@ mod pipeline;
 mod proxy;
 mod read_ahead;
 mod replica_link;
+mod request_timer;
 mod subscriptions;
 mod tracking;
 mod transport;
@@ -40,13 +41,14 @@ use self::input::Input;
 pub(crate) use self::input::ParseState;
 pub use self::multi::Multi;
 pub use self::notes::{Note, Notes, Retention};
-pub use self::options::{ClientLabels, ClientOptions, DASHBOARD_CLIENT_NAME, ReplyMode};
+pub use self::options::{ClientLabels, ClientOptions, ReplyMode};
 pub use self::parking::ConnectionState;
 use self::parking::Parking;
 use self::pipeline::Pipeline;
 pub use self::proxy::Proxy;
 use self::read_ahead::ReadAhead;
 pub use self::replica_link::{ReplicaLink, ReplicaState};
+use self::request_timer::RequestTimer;
 pub(crate) use self::subscriptions::{Confirmation, retained_name_bytes};
 pub use self::subscriptions::{Kind, Subscriptions};
 pub use self::tracking::{ClientTracking, Mode, Options, TrackingSwitch};
@@ -117,6 +119,7 @@ pub struct Session {
     pub options: ClientOptions,
     pub labels: ClientLabels,
     pub activity: Activity,
+    pub(crate) request_timer: RequestTimer,
     pub(crate) accounting: Accounting,
     pub writes: Writes,
     parking: Parking,
@@ -150,6 +153,7 @@ impl Session {
             options: ClientOptions::default(),
             labels: ClientLabels::default(),
             activity: Activity::new(now_ms),
+            request_timer: RequestTimer::default(),
             accounting: Accounting::default(),
             writes: Writes::default(),
             parking: Parking::default(),

@@ -70,10 +70,6 @@ impl ClientOptions {
     }
 }
 
-/// The name of the dashboard's connections. Their status polls are left out of the statistics. Any
-/// client can take this name, so it must not hide other commands, or affect permissions or logs.
-pub const DASHBOARD_CLIENT_NAME: &str = "quoris-dashboard";
-
 /// How a client describes itself. An empty text means none.
 #[derive(Default)]
 pub struct ClientLabels {
@@ -88,8 +84,9 @@ pub struct ClientLabels {
 }
 
 impl ClientLabels {
-    pub(crate) fn is_dashboard(&self) -> bool {
-        self.name.borrow().as_slice() == DASHBOARD_CLIENT_NAME.as_bytes()
+    #[inline]
+    pub(crate) fn is_observer(&self) -> bool {
+        quoris_types::observer::is_observer(&self.name.borrow())
     }
 
     /// The bytes allocated for the texts.

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use quoris_engine::Result;
@@ -59,11 +60,13 @@ impl ConnectionState {
 
     /// Whether `CLIENT LIST` and `INFO` report the client as blocked.
     pub fn counts_as_blocked(self) -> bool {
-        self.is_paused()
-            || matches!(
-                self,
-                Self::AsyncCommand { completes_after_eof: false } | Self::Blocked { .. }
-            )
+        self.is_paused() || self.is_blocked_by_command()
+    }
+
+    /// Whether it waits in a command such as `BLPOP` or `WAIT`.
+    #[inline]
+    fn is_blocked_by_command(self) -> bool {
+        matches!(self, Self::AsyncCommand { completes_after_eof: false } | Self::Blocked { .. })
     }
 }
 
@@ -72,6 +75,8 @@ pub(super) struct Parking {
     state: Cell<ConnectionState>,
     /// When the next command began to wait for something that can time out.
     waiting_since: Cell<Option<Instant>>,
+    /// Since when every dispatch has ended in [`ConnectionState::Waiting`].
+    parked_at: Cell<Option<Instant>>,
     /// The command that has not replied yet; see [`ConnectionState::AsyncCommand`].
     async_command: RefCell<Option<LocalBoxFuture<'static, Result>>>,
 }
@@ -87,6 +92,9 @@ impl Session {
     #[inline]
     pub(crate) fn set_state(&self, state: ConnectionState) {
         self.parking.state.set(state);
+        if state.is_blocked_by_command() {
+            self.request_timer.cancel();
+        }
     }
 
     /// Lets the connection run commands again.
@@ -120,9 +128,10 @@ impl Session {
         self.parking.waiting_since.set(None);
     }
 
-    /// Ends a dispatch, after which the connection enters `next`.
+    /// Ends the dispatch that began at `now`, after which the connection enters `next`. Returns the
+    /// length of the wait that has ended with it, if any.
     #[inline]
-    pub(crate) fn end_attempt(&self, next: ConnectionState) {
+    pub(crate) fn end_attempt(&self, next: ConnectionState, now: Instant) -> Option<Duration> {
         let keeps = next.wait().map_or(Keeps::Nothing, |wait| wait.keeps);
         if keeps != Keeps::Attempt {
             self.notes.expire(Retention::Attempt);
@@ -130,6 +139,11 @@ impl Session {
         if keeps == Keeps::Nothing {
             self.reset_wait_timer();
         }
+        if next.wait().is_some() {
+            self.parking.parked_at.update(|parked_at| parked_at.or(Some(now)));
+            return None;
+        }
+        self.parking.parked_at.take().map(|parked_at| now.saturating_duration_since(parked_at))
     }
 
     /// Stores the rest of a command. The caller parks the connection for it.

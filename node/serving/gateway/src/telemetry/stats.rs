@@ -8,96 +8,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quoris_types::latency::{Histogram, Latencies, Stage};
+
 /// Bounds on the error codes that `INFO errorstats` lists.
 const SCRIPT_ERROR_CODES_MAX: usize = 128;
 const ERROR_CODE_BYTES_MAX: usize = 128;
-
-/// Number of power-of-two ranges in a latency histogram. It covers 2^40 ns, about 18 minutes.
-const OCTAVES: usize = 40;
-/// Buckets per power of two, which makes each at most 12.5 % wide.
-const SUB_BUCKETS: usize = 8;
-
-/// A log-linear histogram of durations in nanoseconds.
-#[derive(Clone, Debug)]
-pub struct Histogram {
-    counts: Box<[u64]>,
-}
-
-impl Default for Histogram {
-    fn default() -> Self {
-        Histogram { counts: vec![0; OCTAVES * SUB_BUCKETS].into_boxed_slice() }
-    }
-}
-
-impl Histogram {
-    /// Counts `count` samples of `nanos`.
-    #[inline]
-    pub fn record(&mut self, nanos: u64, count: u64) {
-        self.counts[bucket_index(nanos)] += count;
-    }
-
-    /// Adds the samples of `other`.
-    pub fn add(&mut self, other: &Histogram) {
-        self.counts
-            .iter_mut()
-            .zip(&other.counts)
-            .for_each(|(count, other_count)| *count += other_count);
-    }
-
-    /// Returns the samples recorded since the earlier copy `before`.
-    #[must_use]
-    pub fn since(&self, before: &Histogram) -> Histogram {
-        let counts = self.counts.iter().zip(&before.counts);
-        Histogram { counts: counts.map(|(now, before)| now.saturating_sub(*before)).collect() }
-    }
-
-    /// Removes as many of the shortest samples as `longer` contains, then adds those of `longer`.
-    #[must_use]
-    pub fn replace_shortest(mut self, longer: &Histogram) -> Histogram {
-        let mut remaining: u64 = longer.counts.iter().sum();
-        for count in &mut self.counts {
-            let removed = remaining.min(*count);
-            *count -= removed;
-            remaining -= removed;
-        }
-        self.add(longer);
-        self
-    }
-
-    /// The duration in nanoseconds that `fraction` (0 to 1) of the samples did not exceed.
-    pub fn percentile(&self, fraction: f64) -> u64 {
-        let total: u64 = self.counts.iter().sum();
-        let rank = (total as f64 * fraction).ceil().max(1.0) as u64;
-        self.cumulative().find(|(_, count)| *count >= rank).map_or(0, |(bound, _)| bound)
-    }
-
-    /// Returns the upper bound in nanoseconds and the cumulative count of each non-empty bucket.
-    pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        let mut cumulative = 0;
-        self.counts.iter().enumerate().filter(|(_, count)| **count > 0).map(
-            move |(index, count)| {
-                cumulative += count;
-                (upper_bound(index), cumulative)
-            },
-        )
-    }
-}
-
-#[inline]
-fn bucket_index(nanos: u64) -> usize {
-    let nanos = nanos.max(SUB_BUCKETS as u64);
-    let octave = 63 - nanos.leading_zeros() as usize;
-    let sub_bucket = (nanos >> (octave - 3)) as usize & (SUB_BUCKETS - 1);
-    (octave * SUB_BUCKETS + sub_bucket).min(OCTAVES * SUB_BUCKETS - 1)
-}
-
-fn upper_bound(index: usize) -> u64 {
-    let (octave, sub_bucket) = (index / SUB_BUCKETS, index % SUB_BUCKETS);
-    if octave < 3 {
-        return SUB_BUCKETS as u64;
-    }
-    ((SUB_BUCKETS + sub_bucket + 1) as u64) << (octave - 3)
-}
 
 /// Statistics of one command or subcommand.
 #[derive(Clone, Debug, Default)]
@@ -114,9 +29,9 @@ pub struct CommandStats {
     pub latency: Option<Histogram>,
 }
 
-/// A total over all connections except the dashboard's.
+/// A total over all connections, without the polls of [observers](quoris_types::observer).
 ///
-/// A dashboard connection is subtracted when it closes, so that reads and writes need no check.
+/// A poll is subtracted once it has been answered, so that reads and writes need no check.
 #[derive(Debug, Default)]
 pub struct TrafficCounter {
     total: Cell<u64>,
@@ -125,7 +40,7 @@ pub struct TrafficCounter {
 
 impl TrafficCounter {
     /// Never returns less than before, which Prometheus would take for a restart. The excess is at
-    /// most the share of the dashboard connections that were open during one call.
+    /// most the share of the polls that were in progress during one call.
     pub fn get(&self) -> u64 {
         self.reported.update(|reported| reported.max(self.total.get()));
         self.reported.get()
@@ -152,9 +67,8 @@ impl TrafficCounter {
 pub struct Stats {
     /// Indexed by the command's registry index.
     commands: RefCell<Vec<CommandStats>>,
-    /// For commands that went through the log: the time from their arrival until they had run,
-    /// including the wait for the commit. Measured once per batch.
-    pub commit_latency: RefCell<Histogram>,
+    /// All stages except those that the shard's Raft group measures.
+    pub latencies: RefCell<Latencies>,
     /// Errors by code.
     errors: RefCell<BTreeMap<String, u64>>,
     /// Commands run.
@@ -211,10 +125,10 @@ impl Stats {
         self.commands_processed.set(self.commands_processed.get() + calls);
     }
 
-    /// Records that a batch of `commands` has run, `latency` after the first of them arrived.
-    pub(crate) fn record_commit(&self, commands: u64, latency: Duration) {
+    #[inline]
+    pub(crate) fn record_latency(&self, stage: Stage, duration: Duration) {
         if self.tracks_latency.get() {
-            self.commit_latency.borrow_mut().record(latency.as_nanos() as u64, commands);
+            self.latencies.borrow_mut()[stage].record_duration(duration);
         }
     }
 
@@ -278,7 +192,7 @@ impl Stats {
         let count = self.commands.borrow().len();
         *self.commands.borrow_mut() = vec![CommandStats::default(); count];
         self.errors.borrow_mut().clear();
-        self.commit_latency.take();
+        self.latencies.take();
         for counter in [
             &self.commands_processed,
             &self.full_resyncs,
@@ -317,40 +231,5 @@ mod tests {
         }
         counter.add(25);
         assert_eq!(counter.get(), 25);
-    }
-
-    #[test]
-    fn percentile_error_is_at_most_one_eighth() {
-        for nanos in [8, 9, 100, 1_000, 123_456, 7_000_000_000] {
-            let mut histogram = Histogram::default();
-            histogram.record(nanos, 3);
-            let percentile = histogram.percentile(0.99);
-            assert!(
-                percentile >= nanos && percentile <= nanos + nanos / 8 + 1,
-                "{nanos} became {percentile}"
-            );
-        }
-    }
-
-    #[test]
-    fn percentiles_follow_the_ranks() {
-        let mut histogram = Histogram::default();
-        histogram.record(1_000, 90);
-        histogram.record(1_000_000, 10);
-        assert!(histogram.percentile(0.5) < 2_000);
-        assert!(histogram.percentile(0.99) > 900_000);
-        let last = histogram.cumulative().last().expect("there are samples");
-        assert_eq!(last.1, 100);
-    }
-
-    #[test]
-    fn since_returns_only_new_samples() {
-        let (mut old, mut new) = (Histogram::default(), Histogram::default());
-        old.record(1_000, 1_000);
-        new.record(1_000_000, 1);
-        let before = old.clone();
-        old.add(&new);
-        assert_eq!(old.since(&before).percentile(0.5), new.percentile(0.5));
-        assert_eq!(old.since(&old).percentile(0.5), 0);
     }
 }

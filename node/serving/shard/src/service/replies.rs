@@ -9,6 +9,7 @@ use quoris_engine::spec::Flags;
 use quoris_engine::{Engine, Result};
 use quoris_resp::Writer;
 use quoris_shard_api::{Call, Client, Frontend, ItemKind, Outcome, ReplySink, is_null_reply};
+use quoris_types::latency::Stage;
 use tokio::time::Instant;
 
 use super::batch::ItemResult;
@@ -111,8 +112,11 @@ impl<'a, F: Frontend> Replies<'a, F> {
     /// Ends a committed batch. Returns the number of effects that the frontend has received.
     #[inline]
     pub(super) fn finish(self) -> usize {
-        let batch = self.batch;
-        self.sink.finish(batch.received_at.map(|received_at| (batch.items.len(), received_at)));
+        let duration = self.sink.finish();
+        // Scripts have run before the commit.
+        if !self.batch.has_scripts {
+            self.frontend.record_latency(Stage::Apply, duration);
+        }
         self.reported_effects
     }
 

@@ -1,12 +1,14 @@
 //! Collects writes in the open batch and proposes it.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use quoris_engine::CommandError;
 use quoris_engine::spec::ReplySize;
 use quoris_shard_api::{
     Admission, Client as _, Frontend, ItemKind, NoRoom, Reads as _, Request, Transaction, Writes,
 };
+use quoris_types::latency::Stage;
 use quoris_types::version::SAFE_DEFAULTS;
 use tokio::time::Instant;
 
@@ -178,7 +180,8 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
         } else {
             self.eviction.evict_for_batch(bytes, commands);
         }
-        open_batch.received_at.get_or_insert_with(Instant::now);
+        let waited = open_batch.received_at.map_or(Duration::ZERO, |at| at.elapsed());
+        self.frontend().record_latency(Stage::Wait, waited);
         open_batch.times = self.frontend().on_batch_proposed();
         let empty_batch = pending.empty_batch();
         let is_fenced =

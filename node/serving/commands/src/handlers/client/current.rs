@@ -19,7 +19,8 @@ pub(super) const CAPA: NodeCommand = NodeCommand::new(
     Scope::Connection,
     subcommand_spec("capa", "8.0.0", "Announces the client's capabilities.")
         .sub_args(&[string("capability").multiple()])
-        .redis_difference("Has no effect: clients are always redirected as in a cluster."),
+        .redis_difference("Has no effect: clients are always redirected as in a cluster.")
+        .traits(Traits::OBSERVER_POLL),
     capa,
 );
 

@@ -45,7 +45,7 @@ pub(super) const LIST: NodeCommand = NodeCommand::new(
         .flags(ADMIN)
         .complexity("O(N) where N is the number of client connections")
         .tips(&["nondeterministic_output"])
-        .traits(Traits::DASHBOARD_POLL),
+        .traits(Traits::OBSERVER_POLL),
     list,
 )
 .requirement(Requirement::None);

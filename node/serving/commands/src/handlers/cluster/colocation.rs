@@ -41,7 +41,7 @@ pub(super) const COLOCATION: NodeCommand = NodeCommand::new(
         .redis_difference(
             "Not in Redis. With `SYNC`, the node first catches up with the topology group.",
         )
-        .traits(Traits::DASHBOARD_POLL),
+        .traits(Traits::OBSERVER_POLL),
     colocation,
 );
 

@@ -36,7 +36,7 @@ const fn history_spec(name: &'static str, summary: &'static str) -> Spec {
 pub(super) const EVENTS: NodeCommand = NodeCommand::new(
     Scope::Refused,
     history_spec("events", "Returns the node's event log, oldest first.")
-        .traits(Traits::DASHBOARD_POLL),
+        .traits(Traits::OBSERVER_POLL),
     events,
 )
 .requirement(Requirement::None);
@@ -45,7 +45,7 @@ pub(super) const EVENTS: NodeCommand = NodeCommand::new(
 pub(super) const SAMPLES: NodeCommand = NodeCommand::new(
     Scope::Refused,
     history_spec("samples", "Returns the node's main metrics for the last week, oldest first.")
-        .traits(Traits::DASHBOARD_POLL),
+        .traits(Traits::OBSERVER_POLL),
     samples,
 )
 .requirement(Requirement::None);
@@ -54,7 +54,7 @@ pub(super) const SAMPLES: NodeCommand = NodeCommand::new(
 pub(super) const BACKUPS: NodeCommand = NodeCommand::new(
     Scope::Refused,
     history_spec("backups", "Returns the backups that were reported to the node, oldest first.")
-        .traits(Traits::DASHBOARD_POLL),
+        .traits(Traits::OBSERVER_POLL),
     backups,
 )
 .requirement(Requirement::None);

@@ -29,7 +29,7 @@ pub(super) const HEALTH: NodeCommand = NodeCommand::new(
             "Not in Redis. Commits a no-op entry in each Raft group that the node leads; used by \
          `cluster-cli check`.",
         )
-        .traits(Traits::DASHBOARD_POLL),
+        .traits(Traits::OBSERVER_POLL),
     health,
 );
 

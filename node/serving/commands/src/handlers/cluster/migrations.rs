@@ -1,6 +1,7 @@
 //! Status replies for slot migrations (*jobs*), available on every node.
 
 use quoris_cluster::{Cluster, MigrationProgress};
+use quoris_engine::spec::Traits;
 use quoris_engine::{Args, Result};
 use quoris_gateway::Outcome;
 use quoris_resp::Writer;
@@ -17,7 +18,8 @@ use crate::declare::{NodeCommand, NodeCx, Requirement, Scope};
 pub(super) const GETSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
     Scope::Refused,
     admin_spec("getslotmigrations", "9.0.0", "Lists migrations, the newest first.")
-        .redis_difference("Every node reports all migrations of the cluster."),
+        .redis_difference("Every node reports all migrations of the cluster, with their progress.")
+        .traits(Traits::OBSERVER_POLL),
     get_slot_migrations,
 )
 .requirement(Requirement::None);
@@ -87,12 +89,12 @@ fn leaders(cluster: &Cluster, job: &Migration) -> [String; 2] {
     })
 }
 
-/// Returns the fields of `CLUSTER MIGRATION STATUS`: Redis's, plus progress counters.
+/// Returns the fields of `CLUSTER MIGRATION STATUS`: Redis's, plus the progress.
 fn status_fields(cluster: &Cluster, job: &Migration) -> Fields {
     let progress = progress(cluster, job);
     let is_import = job.to == cluster.view.shard_id();
     let [source_node, dest_node] = leaders(cluster, job);
-    vec![
+    let mut fields = vec![
         ("id", text(&job.id)),
         ("slots", text(&join_ranges(&job.slots, |range| range.to_string()))),
         ("source", text(&job.from)),
@@ -103,6 +105,13 @@ fn status_fields(cluster: &Cluster, job: &Migration) -> Fields {
         ("retries", Field::Integer(job.attempt.saturating_sub(1).into())),
         ("source_node", text(&source_node)),
         ("dest_node", text(&dest_node)),
+    ];
+    fields.extend(progress_fields(job, &progress));
+    fields
+}
+
+fn progress_fields(job: &Migration, progress: &MigrationProgress) -> Fields {
+    vec![
         ("attempt", Field::Integer(job.attempt.into())),
         ("keys_total", Field::Integer(progress.keys_total)),
         ("keys_sent", Field::Integer(progress.keys_sent)),
@@ -131,24 +140,23 @@ fn get_slot_migrations(
             Phase::Started => state_name(job, &progress),
         };
         let last_ms = job.ended_ms.max(job.started_ms);
-        write_fields(
-            &[
-                ("name", text(&job.id)),
-                ("operation", text(&if is_import { "IMPORT" } else { "EXPORT" })),
-                ("slot_ranges", text(&join_ranges(&job.slots, format_range))),
-                ("target_node", text(&target)),
-                ("source_node", text(&source)),
-                ("create_time", Field::Integer(job.started_ms / 1000)),
-                ("last_update_time", Field::Integer(last_ms / 1000)),
-                ("last_ack_time", Field::Integer(last_ms / 1000)),
-                ("state", text(state)),
-                ("message", text(&last_error(job, &progress))),
-                ("cow_size", Field::Integer(0)),
-                ("keys_sent", Field::Integer(progress.keys_sent)),
-                ("keys_total", Field::Integer(progress.keys_total)),
-            ],
-            reply,
-        );
+        let mut fields = vec![
+            ("name", text(&job.id)),
+            ("operation", text(&if is_import { "IMPORT" } else { "EXPORT" })),
+            ("slot_ranges", text(&join_ranges(&job.slots, format_range))),
+            ("target_node", text(&target)),
+            ("source_node", text(&source)),
+            ("create_time", Field::Integer(job.started_ms / 1000)),
+            ("last_update_time", Field::Integer(last_ms / 1000)),
+            ("last_ack_time", Field::Integer(last_ms / 1000)),
+            ("state", text(state)),
+            ("message", text(&last_error(job, &progress))),
+            ("cow_size", Field::Integer(0)),
+            ("source", text(&job.from)),
+            ("dest", text(&job.to)),
+        ];
+        fields.extend(progress_fields(job, &progress));
+        write_fields(&fields, reply);
     }
     Ok(Outcome::Done)
 }

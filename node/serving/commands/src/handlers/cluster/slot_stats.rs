@@ -51,7 +51,7 @@ pub(super) const SLOT_STATS: NodeCommand = NodeCommand::new(
         .tips(&["nondeterministic_output", "request_policy:all_shards"])
         .redis_difference("Also reports `memory-bytes`, estimated from a sample if there are many keys.")
         .complexity("O(N) where N is the number of slots, and of keys up to 100,000. O(N*log(N)) with ORDERBY.")
-        .traits(Traits::OBSERVES_DATA.or(Traits::DASHBOARD_POLL)),
+        .traits(Traits::OBSERVES_DATA.or(Traits::OBSERVER_POLL)),
     slot_stats,
 );
 

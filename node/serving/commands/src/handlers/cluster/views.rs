@@ -30,7 +30,7 @@ pub(super) const SHARDS: NodeCommand = NodeCommand::new(
     Scope::Refused,
     info_spec("shards", "7.0.0", "Lists the shards with their slots and nodes.")
         .complexity("O(N) where N is the total number of cluster nodes")
-        .traits(Traits::DASHBOARD_POLL),
+        .traits(Traits::OBSERVER_POLL),
     shards,
 );
 
@@ -46,14 +46,14 @@ pub(super) const NODES: NodeCommand = NodeCommand::new(
 pub(super) const INFO: NodeCommand = NodeCommand::new(
     Scope::Refused,
     info_spec("info", "3.0.0", "Returns the state of the cluster.")
-        .traits(Traits::REPORTS_SHARD.or(Traits::DASHBOARD_POLL)),
+        .traits(Traits::REPORTS_SHARD.or(Traits::OBSERVER_POLL)),
     info,
 );
 
 /// CLUSTER MYID
 pub(super) const MYID: NodeCommand = NodeCommand::new(
     Scope::Refused,
-    info_spec("myid", "3.0.0", "Returns the node's ID.").tips(&[]).traits(Traits::DASHBOARD_POLL),
+    info_spec("myid", "3.0.0", "Returns the node's ID.").tips(&[]).traits(Traits::OBSERVER_POLL),
     my_id,
 );
 

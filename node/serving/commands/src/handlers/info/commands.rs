@@ -1,4 +1,6 @@
-//! The `commandstats`, `errorstats` and `latencystats` sections of `INFO`.
+//! The `commandstats`, `errorstats`, `latencystats` and `latency` sections of `INFO`.
+
+use quoris_types::latency::{Latencies, Stage};
 
 use super::context::InfoContext;
 use super::writer::InfoWriter;
@@ -17,6 +19,12 @@ pub(super) const LATENCIES: Section = Section {
     is_default: false,
     lines: write_latency_stats,
     ..Section::new("latencystats", "Latencystats", Rule::Max)
+};
+
+pub(super) const STAGES: Section = Section {
+    is_default: false,
+    lines: write_stages,
+    ..Section::new("latency", "Latency", Rule::Histogram)
 };
 
 fn write_command_stats(cx: &InfoContext<'_>, out: &mut InfoWriter) {
@@ -62,4 +70,11 @@ fn write_latency_stats(cx: &InfoContext<'_>, out: &mut InfoWriter) {
         let name = cx.gateway.registry.entry(command_index).full_name();
         out.field(format_args!("latency_percentiles_usec_{name}"), values.join(","));
     });
+}
+
+fn write_stages(cx: &InfoContext<'_>, out: &mut InfoWriter) {
+    let latencies = cx.server.latencies();
+    for stage in Stage::all() {
+        out.field(format_args!("{}{}", Latencies::FIELD_PREFIX, stage.name()), &latencies[stage]);
+    }
 }

@@ -1,9 +1,14 @@
 //! Merges the `INFO` texts of all nodes into that of one server, for the standalone port.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use quoris_types::latency::Histogram;
 
 use super::Section;
 use super::writer::InfoWriter;
+use crate::peer_reports::Report;
 
 /// Which nodes contribute to a field, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +17,8 @@ pub(super) enum Rule {
     Gateway,
     Sum,
     Max,
+    /// The samples of all nodes in one [`Histogram`].
+    Histogram,
     /// For counters of events that every replica sees.
     SumOfLeaders,
     /// For the state of the data, which is taken from the most current replica of each shard.
@@ -22,61 +29,25 @@ pub(super) enum Rule {
     FullestShard,
 }
 
-/// The `INFO all` of one node.
-pub(super) struct Report<'a> {
-    host: &'a str,
-    /// The section title, name and value of each field, in order.
-    fields: Vec<(&'a str, &'a str, &'a str)>,
-    values: BTreeMap<&'a str, &'a str>,
-}
-
-impl<'a> Report<'a> {
-    pub(super) fn parse(host: &'a str, text: &'a str) -> Self {
-        let (mut title, mut fields, mut values) = ("", Vec::new(), BTreeMap::new());
-        for line in text.lines() {
-            title = line.strip_prefix("# ").unwrap_or(title);
-            if let Some((name, value)) = line.split_once(':') {
-                fields.push((title, name, value));
-                values.insert(name, value);
-            }
-        }
-        Report { host, fields, values }
-    }
-
-    fn text(&self, name: &str) -> &'a str {
-        self.values.get(name).copied().unwrap_or_default()
-    }
-
-    fn number(&self, name: &str) -> u64 {
-        self.text(name).parse().unwrap_or(0)
-    }
-
-    fn fullness(&self) -> f64 {
-        let limits = ["maxmemory", "quoris_data_capacity"].map(|name| self.number(name));
-        let limit = limits.into_iter().filter(|limit| *limit > 0).min().unwrap_or(1);
-        self.number("used_memory_dataset") as f64 / limit as f64
-    }
-}
-
 /// Merges `reports`, of which the first is the gateway's. `missing_count` nodes have none.
 pub(super) fn render(
     sections: &[&Section],
-    reports: &[Report<'_>],
+    reports: &[Rc<Report>],
     missing_count: usize,
 ) -> String {
-    let shard = |it: &Report<'_>| it.text("quoris_shard_id").to_owned();
-    let applied = |it: &Report<'_>| it.number("quoris_applied_index");
-    let leaders = best_of_each(reports, shard, |it| {
-        (it.text("quoris_raft_state") == "leader", it.number("quoris_term"), applied(it))
+    let ranking = |index: usize| &reports[index].ranking;
+    let all: Vec<usize> = (0..reports.len()).collect();
+    let shard = |index| &ranking(index).shard;
+    let leaders = best_of_each(&all, shard, |index| {
+        (ranking(index).is_leader, ranking(index).term, ranking(index).applied_index)
     });
-    let shards = best_of_each(reports, shard, applied);
-    let processes =
-        best_of_each(reports, |it| format!("{} {}", it.host, it.text("process_id")), |_| 0);
-    let fullest = leaders.iter().copied().max_by(|a, b| a.fullness().total_cmp(&b.fullness()));
-    let all: Vec<_> = reports.iter().collect();
+    let shards = best_of_each(&all, shard, |index| ranking(index).applied_index);
+    let processes = best_of_each(&all, |index| &ranking(index).process, |_| 0);
+    let by_fullness = |a: &usize, b: &usize| ranking(*a).fullness.total_cmp(&ranking(*b).fullness);
+    let fullest = leaders.iter().copied().max_by(by_fullness);
     let sources = |rule| match rule {
         Rule::Gateway => &all[..1],
-        Rule::Sum | Rule::Max => &all[..],
+        Rule::Sum | Rule::Max | Rule::Histogram => &all[..],
         Rule::SumOfLeaders => &leaders[..],
         Rule::SumOfShards => &shards[..],
         Rule::SumOfProcesses => &processes[..],
@@ -85,33 +56,18 @@ pub(super) fn render(
     let mut out = InfoWriter::default();
     for section in sections {
         out.begin_section(section.title);
-        let fields = sources(section.rule).iter().flat_map(|report| &report.fields);
-        let fields = fields.filter(|(title, ..)| *title == section.title);
-        if section.rule == Rule::Gateway && section.exceptions.is_empty() {
+        match sources(section.rule) {
             // A name can occur more than once, as `module` does.
-            fields.for_each(|(_, name, value)| out.field(name, value));
-            continue;
-        }
-        let mut seen = BTreeSet::new();
-        let mut names: Vec<_> = fields.map(|it| it.1).filter(|name| seen.insert(*name)).collect();
-        names.sort_by_key(|name| name.strip_prefix("db")?.parse::<u32>().ok());
-        for name in names {
-            let exception = section.exceptions.iter().find(|(field, _)| *field == name);
-            let rule = exception.map_or(section.rule, |(_, rule)| *rule);
-            let values: Vec<_> =
-                sources(rule).iter().filter_map(|it| it.values.get(name).copied()).collect();
-            match values[..] {
-                [] => {}
-                [value] => out.field(name, value),
-                [first, ..] if first.contains('=') => out.field(name, combine_lists(&values, rule)),
-                _ => out.field(name, combine(values.into_iter(), rule)),
+            [index] if section.exceptions.is_empty() => {
+                reports[*index].fields(section.title).for_each(|(name, it)| out.field(name, it));
             }
+            _ => merge_section(section, reports, sources, &mut out),
         }
         match section.name {
             "clients" => out.field("quoris_missing_nodes", missing_count),
             "memory" => {
-                let sizes = leaders.iter().map(|it| it.text("used_memory_dataset"));
-                out.field("quoris_cluster_dataset", combine(sizes, Rule::Sum));
+                let sizes = leaders.iter().map(|index| ranking(*index).data_bytes);
+                out.field("quoris_cluster_dataset", sizes.sum::<u64>());
             }
             _ => {}
         }
@@ -119,16 +75,51 @@ pub(super) fn render(
     out.finish()
 }
 
-/// Returns the report with the highest rank in each group.
-fn best_of_each<'r, 'a, Rank: Ord>(
-    reports: &'r [Report<'a>],
-    group: impl Fn(&Report<'_>) -> String,
-    rank: impl Fn(&Report<'_>) -> Rank,
-) -> Vec<&'r Report<'a>> {
-    let mut best: Vec<_> = reports.iter().collect();
-    best.sort_by_cached_key(|it| (group(it), std::cmp::Reverse(rank(it))));
-    best.dedup_by_key(|it| group(it));
+/// `sources` returns the indexes of the reports that contribute under a rule.
+fn merge_section<'a>(
+    section: &Section,
+    reports: &[Rc<Report>],
+    sources: impl Fn(Rule) -> &'a [usize],
+    out: &mut InfoWriter,
+) {
+    let fields_of = |index: usize| reports[index].fields(section.title);
+    let table_of = |index| LazyCell::new(move || fields_of(index).collect::<BTreeMap<_, _>>());
+    let tables: Vec<_> = (0..reports.len()).map(table_of).collect();
+    let fields = sources(section.rule).iter().flat_map(|index| fields_of(*index));
+    let mut seen = BTreeSet::new();
+    let mut names: Vec<_> = fields.map(|it| it.0).filter(|name| seen.insert(*name)).collect();
+    names.sort_by_key(|name| name.strip_prefix("db")?.parse::<u32>().ok());
+    for name in names {
+        let exception = section.exceptions.iter().find(|(field, _)| *field == name);
+        let rule = exception.map_or(section.rule, |(_, rule)| *rule);
+        let values: Vec<_> =
+            sources(rule).iter().filter_map(|index| tables[*index].get(name).copied()).collect();
+        match values[..] {
+            [] => {}
+            [value] => out.field(name, value),
+            _ if rule == Rule::Histogram => out.field(name, combine_histograms(&values)),
+            [first, ..] if first.contains('=') => out.field(name, combine_lists(&values, rule)),
+            _ => out.field(name, combine(values.into_iter(), rule)),
+        }
+    }
+}
+
+/// Returns the index with the highest rank in each group.
+fn best_of_each<Group: Ord, Rank: Ord>(
+    indexes: &[usize],
+    group: impl Fn(usize) -> Group,
+    rank: impl Fn(usize) -> Rank,
+) -> Vec<usize> {
+    let mut best = indexes.to_vec();
+    best.sort_by_key(|index| (group(*index), std::cmp::Reverse(rank(*index))));
+    best.dedup_by_key(|index| group(*index));
     best
+}
+
+fn combine_histograms(texts: &[&str]) -> Histogram {
+    let mut sum = Histogram::default();
+    texts.iter().filter_map(|text| Histogram::parse(text)).for_each(|it| sum.add(&it));
+    sum
 }
 
 /// Returns the maximum or sum of some numbers, with as many decimals as they have.
@@ -172,16 +163,18 @@ mod tests {
                  # Stats\nexpired_keys:{applied}\n# CPU\nused_cpu_sys:0.25\n\
                  # Replication\nquoris_raft_state:{role}\nquoris_applied_index:{applied}\n\
                  # Commandstats\ncmdstat_get:calls=1,usec={applied},usec_per_call=0.00\n\
+                 # Latency\nquoris_latency_sync:usec=1,buckets=1{applied}x1\n\
                  # Cluster\nquoris_shard_id:{shard}\n# Keyspace\ndb0:keys={applied},expires=1\n"
             )
         };
         let texts =
             [text("a", "follower", 11, 99), text("a", "leader", 10, 99), text("b", "leader", 5, 6)];
-        let reports = texts.each_ref().map(|text| Report::parse("host", text));
+        let reports = texts.map(|text| Rc::new(Report::new("host".into(), text)));
         let merged = render(&SECTIONS.iter().collect::<Vec<_>>(), &reports, 1);
         let expected = "process_id:99 connected_clients:6 quoris_missing_nodes:1 \
             used_memory_dataset:5 maxmemory:6 quoris_cluster_dataset:15 expired_keys:15 \
-            used_cpu_sys:0.50 cmdstat_get:calls=3,usec=26,usec_per_call=8.67 db0:keys=16,expires=2";
+            used_cpu_sys:0.50 cmdstat_get:calls=3,usec=26,usec_per_call=8.67 db0:keys=16,expires=2 \
+            quoris_latency_sync:count=3,usec=3,p50=0.112,p99=0.112,p99.9=0.112,buckets=15x1;112x2";
         for line in expected.split(' ') {
             assert!(merged.lines().any(|it| it == line), "{line} is missing: {merged}");
         }

@@ -26,10 +26,11 @@ use quoris_gateway::Outcome;
 use quoris_resp::Writer;
 
 use self::context::InfoContext;
-use self::merge::{Report, Rule};
+use self::merge::Rule;
 use self::value::FieldValue;
 use self::writer::InfoWriter;
 use crate::declare::{NodeCommand, NodeCx, Scope};
+use crate::peer_reports::{RANKING_FIELDS, Report, host_of};
 
 pub(super) const COMMANDS: &[NodeCommand] = &[INFO];
 
@@ -46,7 +47,7 @@ const INFO: NodeCommand = NodeCommand::new(
         .traits(Traits::WAITS_FOR_OWN_WRITES)
         .traits(Traits::NEEDS_PEER_REPORTS)
         .traits(Traits::ANSWERS_PEERS)
-        .traits(Traits::DASHBOARD_POLL),
+        .traits(Traits::OBSERVER_POLL),
     info,
 );
 
@@ -114,6 +115,7 @@ const SECTIONS: &[Section] = &[
     commands::STATS,
     commands::ERRORS,
     commands::LATENCIES,
+    commands::STAGES,
     keyspace::CLUSTER,
     keyspace::SECTION,
 ];
@@ -122,7 +124,7 @@ fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     let names: Vec<&[u8]> = args.from(1).collect();
     let sections: Vec<_> = SECTIONS.iter().filter(|section| is_selected(section, &names)).collect();
     if !cx.spans_nodes() || sections.iter().all(|section| section.rule == Rule::Gateway) {
-        reply.verbatim("txt", render_node(cx, sections).as_bytes());
+        reply.verbatim("txt", render_node(&context(cx), &sections).finish().as_bytes());
         return Ok(Outcome::Done);
     }
     let refreshed = cx.server.peer_reports.refresh(cx.gateway);
@@ -138,39 +140,44 @@ fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
 }
 
 fn render_cluster(cx: &NodeCx<'_>, sections: &[&Section]) -> String {
-    let (view, mut texts) = (&cx.gateway.cluster.view, cx.server.peer_reports.recent());
-    let missing_count = view.peer_ids().len().saturating_sub(texts.len());
-    texts.insert(0, (view.local_id(), render_node(cx, SECTIONS).into()));
-    let topology = view.topology();
-    let host = |node| topology.node(node).map_or("", |it| &it.host);
-    let reports: Vec<_> = texts.iter().map(|(node, it)| Report::parse(host(*node), it)).collect();
+    let (view, local) = (&cx.gateway.cluster.view, context(cx));
+    let mut out = render_node(&local, sections);
+    out.begin_section("Ranking");
+    let fields = SECTIONS.iter().flat_map(|section| section.fields);
+    for Field(name, value) in fields.filter(|Field(name, _)| RANKING_FIELDS.contains(name)) {
+        value(&local).inspect(|value| out.field(name, value));
+    }
+    let mut reports = cx.server.peer_reports.recent();
+    let missing_count = view.peer_ids().len().saturating_sub(reports.len());
+    reports
+        .insert(0, Report::new(host_of(&cx.gateway.cluster, view.local_id()), out.finish()).into());
     merge::render(sections, &reports, missing_count)
 }
 
-fn render_node(cx: &NodeCx<'_>, sections: impl IntoIterator<Item = &'static Section>) -> String {
-    let is_standalone = cx.session.is_standalone();
-    let reported_master = cx.gateway.reported_master(cx.session);
-    let accepted_by = cx.session.endpoint.accepted_by;
-    let cx = InfoContext {
-        is_standalone,
-        accepted_by,
-        reported_master,
+fn context<'a>(cx: &'a NodeCx<'_>) -> InfoContext<'a> {
+    InfoContext {
+        is_standalone: cx.session.is_standalone(),
+        accepted_by: cx.session.endpoint.accepted_by,
+        reported_master: cx.gateway.reported_master(cx.session),
         ..InfoContext::collect(cx.server)
-    };
+    }
+}
+
+fn render_node(cx: &InfoContext<'_>, sections: &[&Section]) -> InfoWriter {
     let mut out = InfoWriter::default();
     for section in sections {
         out.begin_section(section.title);
         for Field(name, value) in section.fields {
-            if let Some(value) = value(&cx) {
+            if let Some(value) = value(cx) {
                 out.field(name, value);
             }
         }
         for name in section.zero_fields {
             out.field(name, 0);
         }
-        (section.lines)(&cx, &mut out);
+        (section.lines)(cx, &mut out);
     }
-    out.finish()
+    out
 }
 
 fn is_selected(section: &Section, section_names: &[&[u8]]) -> bool {

@@ -149,7 +149,7 @@ const DEFINITIONS: NodeCommand = NodeCommand::new(
     )
     .categories(Categories::ADMIN.or(Categories::DANGEROUS))
     .args(&[token("dictionaries", "DICTIONARIES").optional()])
-    .traits(Traits::DASHBOARD_POLL)
+    .traits(Traits::OBSERVER_POLL)
     .redis_difference(
         "Not in Redis. Each element is a database number, the arguments of `FT.CREATE`, a list \
          of aliases and the reply to `FT.SYNDUMP`, as this node knows them. With `DICTIONARIES`, \

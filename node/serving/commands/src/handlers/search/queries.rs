@@ -79,7 +79,7 @@ const HYBRID: NodeCommand = NodeCommand::new(
 const INFO: NodeCommand = NodeCommand::new(
     Scope::Special,
     spec("ft.info", "Returns the definition and the statistics of a search index.")
-        .traits(Traits::DASHBOARD_POLL)
+        .traits(Traits::OBSERVER_POLL)
         .args(&[string("index")]),
     |cx, args, _| query(cx, args, Kind::Info),
 );

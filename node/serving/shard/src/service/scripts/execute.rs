@@ -22,6 +22,7 @@ use quoris_shard_api::{
     Call, Client as _, ClientId, Frontend, ItemKind, ReadOnlyVariant, ReplySink as _, error,
     parse_spans,
 };
+use quoris_types::latency::Stage;
 use tokio::time::Instant;
 
 use super::StopReason;
@@ -258,7 +259,7 @@ impl<'a, F: Frontend> Executor<'a, F> {
                 break;
             }
         }
-        self.sink.finish(None);
+        service.frontend().record_latency(Stage::Apply, self.sink.finish());
         (self.execution, stop)
     }
 

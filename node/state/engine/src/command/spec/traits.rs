@@ -67,10 +67,10 @@ bit_set! {
         NEEDS_PEER_REPORTS = 24;
         /// Other nodes may run it here for their clients, although its scope is not all nodes.
         ANSWERS_PEERS = 25;
-        /// The dashboard sends it to refresh a page. It must not change the node's state, because
-        /// any client can take the dashboard's name.
-        DASHBOARD_POLL = 26;
-        /// With `STATUS` as argument 2 it only reports, and is then a dashboard poll that needs no
+        /// An [observer](quoris_types::observer) sends it to refresh its display. It must not change
+        /// the node's state, because any client can take an observer's name.
+        OBSERVER_POLL = 26;
+        /// With `STATUS` as argument 2 it only reports, and is then an observer's poll that needs no
         /// quorum.
         HAS_STATUS_FORM = 27;
         /// Scripts cannot call it, although Redis does not give it the flag `noscript`.

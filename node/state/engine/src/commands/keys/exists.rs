@@ -42,7 +42,8 @@ const TOUCH: Command = Command {
 const TYPE: Command = Command {
     spec: Spec::new("type", Group::Generic, "1.0.0", "Returns the type of a key's value.")
         .args(&[key("key").access(KeyAccess::PEEK)])
-        .flags(Flags::FAST),
+        .flags(Flags::FAST)
+        .traits(Traits::OBSERVER_POLL),
     run: Run::Read(key_type),
 };
 

@@ -11,7 +11,7 @@ use quoris_types::Slot;
 use crate::command::context::ReadCx;
 use crate::command::options::{Keyword, cursor};
 use crate::command::spec::{
-    Categories, DataScope, Flags, Group, ShardMerge, Spec, integer, pattern, string,
+    Categories, DataScope, Flags, Group, ShardMerge, Spec, Traits, integer, pattern, string,
 };
 use crate::command::{Args, Command, Run};
 use crate::commands::scanning::{self, ScanOptions};
@@ -43,6 +43,7 @@ const SCAN: Command = Command {
             string("type").after("TYPE").optional(),
         ])
         .complexity("O(1) for every call. O(N) for a complete iteration.")
+        .traits(Traits::OBSERVER_POLL)
         .scope(DataScope::Database(ShardMerge::Cursor)),
     run: Run::Read(scan),
 };

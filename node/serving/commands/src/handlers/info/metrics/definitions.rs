@@ -223,7 +223,17 @@ computed_metrics! {
     LATENCIES: Metric {
         name: "redis_commands_latencies_usec",
         kind: Kind::Histogram,
-        help: "Command latency in microseconds, by command",
+        help: "Execution time in microseconds, by command",
+    };
+    REQUEST_DURATION: Metric {
+        name: "quoris_request_duration_seconds",
+        kind: Kind::Histogram,
+        help: "Time from the arrival of a command or a pipeline until its last reply, including the commit",
+    };
+    STAGE_DURATION: Metric {
+        name: "quoris_stage_duration_seconds",
+        kind: Kind::Histogram,
+        help: "Time that requests spend in the stages forward, wait, replicate, sync and apply",
     };
     ERRORS: counter("redis_errors", "Error replies by code");
     BACKGROUND_TASK_TIME: counter(

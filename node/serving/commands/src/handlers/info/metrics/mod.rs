@@ -6,16 +6,18 @@
 mod definitions;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use quoris_gateway::{CommandStats, host_and_port};
 use quoris_shard::KeyCount;
 use quoris_topology::format::Liveness;
 use quoris_types::LogIndex;
+use quoris_types::latency::{Histogram, Stage};
 
 use self::definitions::{
     BACKGROUND_STEP_MAX, BACKGROUND_TASK_TIME, CALLS, CERTIFICATE_EXPIRY, CLUSTER_FIELDS,
     COMMAND_DURATION, DB_EXPIRING, DB_KEYS, ERRORS, FAILED, FIELDS, FOLLOWER_LAG, FOLLOWER_UP,
-    HAS_LEADER, INSTANCE, IS_LEADER, LATENCIES, REJECTED, UP,
+    HAS_LEADER, INSTANCE, IS_LEADER, LATENCIES, REJECTED, REQUEST_DURATION, STAGE_DURATION, UP,
 };
 pub use self::definitions::{Kind, Metric, all};
 use super::context::InfoContext;
@@ -26,6 +28,13 @@ use crate::server::Server;
 /// Number of finite buckets in the command latency histogram. The bounds are powers of two in
 /// microseconds, up to about one second.
 const BUCKETS: usize = 21;
+
+/// The powers of two in nanoseconds that the buckets of requests and stages cover: 4 µs to 17 s.
+const OCTAVES: Range<u32> = 12..34;
+/// Buckets per power of two. Prometheus interpolates within one, which for a request is off by at
+/// most a quarter, and by an eighth at the median.
+const REQUEST_STEPS: u64 = 4;
+const STAGE_STEPS: u64 = 2;
 
 /// One value of a metric on one node.
 #[derive(Clone, Debug)]
@@ -119,6 +128,12 @@ pub(crate) fn samples(server: &Server) -> Vec<Sample> {
             add(&LATENCIES, &label, value);
         }
     });
+    let latencies = server.latencies();
+    add(&REQUEST_DURATION, &[], duration_histogram(&latencies[Stage::Request], REQUEST_STEPS));
+    for stage in Stage::PARTS {
+        let label = [("stage", stage.name())];
+        add(&STAGE_DURATION, &label, duration_histogram(&latencies[stage], STAGE_STEPS));
+    }
     server.gateway.stats.for_each_error(|code, count| {
         add(&ERRORS, &[("err", code)], Value::Number(count as f64));
     });
@@ -138,16 +153,30 @@ fn field_getters() -> BTreeMap<&'static str, fn(&InfoContext<'_>) -> Option<Fiel
 
 fn latency_histogram(stats: &CommandStats) -> Option<Value> {
     let latency = stats.latency.as_ref()?;
-    let mut buckets: Vec<_> = (0..BUCKETS).map(|power| ((1_u64 << power) as f64, 0)).collect();
+    let buckets = regroup(latency, (0..BUCKETS).map(|power| 1000 << power), 1e3);
+    Some(Value::Buckets { sum: stats.total_nanos as f64 / 1e3, count: latency.count(), buckets })
+}
+
+fn duration_histogram(histogram: &Histogram, steps: u64) -> Value {
+    let bounds_of = |octave| (steps..2 * steps).map(move |step| (step << octave) / steps);
+    let buckets = regroup(histogram, OCTAVES.flat_map(bounds_of), 1e9);
+    Value::Buckets { sum: histogram.total().as_secs_f64(), count: histogram.count(), buckets }
+}
+
+/// Distributes the samples over buckets with the given ascending bounds, and one for the rest. The
+/// returned bounds are multiples of `unit_nanos`.
+fn regroup(
+    histogram: &Histogram,
+    bounds_nanos: impl Iterator<Item = u64>,
+    unit_nanos: f64,
+) -> Vec<(f64, u64)> {
+    let bounds: Vec<u64> = bounds_nanos.collect();
+    let mut buckets: Vec<_> = bounds.iter().map(|bound| (*bound as f64 / unit_nanos, 0)).collect();
     buckets.push((f64::MAX, 0));
-    let mut total = 0;
-    for (nanos, cumulative) in latency.cumulative() {
-        let micros = nanos.div_ceil(1000).max(1);
-        let power = micros.next_power_of_two().ilog2() as usize;
-        buckets[power.min(BUCKETS)].1 += cumulative - total;
-        total = cumulative;
+    for (nanos, count) in histogram.buckets() {
+        buckets[bounds.partition_point(|bound| *bound < nanos)].1 += count;
     }
-    Some(Value::Buckets { sum: stats.total_nanos as f64 / 1e3, count: total, buckets })
+    buckets
 }
 
 #[cfg(test)]
@@ -171,6 +200,21 @@ mod tests {
         let mut names: Vec<_> = all().map(|metric| metric.name).collect();
         names.sort_unstable();
         assert!(names.is_sorted_by(|previous, next| previous < next), "{names:?}");
+    }
+
+    #[test]
+    fn request_falls_into_a_bucket_that_is_at_most_a_quarter_wide() {
+        for nanos in [5_000, 123_456, 25_000_000, 3_000_000_000] {
+            let mut histogram = Histogram::default();
+            histogram.record(nanos, 1);
+            let Value::Buckets { buckets, .. } = duration_histogram(&histogram, REQUEST_STEPS)
+            else {
+                panic!("expected a histogram");
+            };
+            let index = buckets.iter().position(|(_, count)| *count == 1).unwrap();
+            let (lower, upper) = (buckets[index - 1].0, buckets[index].0);
+            assert!((lower..upper).contains(&(nanos as f64 / 1e9)) && upper <= 1.251 * lower);
+        }
     }
 
     #[test]

@@ -3,6 +3,8 @@
 //! Reports are fetched on demand, and concurrent clients share one call per node. A client waits
 //! briefly for a node that seems healthy, and not at all for any other.
 
+mod report;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -10,12 +12,15 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, Shared};
+use quoris_cluster::Cluster;
 use quoris_gateway::Gateway;
 use quoris_gateway::remote::{CallError, RemoteCommand};
 use quoris_topology::NodeId;
 use quoris_topology::format::Liveness;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
+
+pub(crate) use self::report::{RANKING_FIELDS, Report};
 
 /// How long after the start of a call clients wait for it. They then use the previous report.
 const WAIT_MAX: Duration = Duration::from_millis(500);
@@ -27,11 +32,11 @@ const REPORT_BYTES_MAX: usize = 1 << 20;
 struct Peer {
     /// The end of the wait for the call in flight, and its completion.
     call: Option<(Instant, Shared<LocalBoxFuture<'static, ()>>)>,
-    latest: Option<(Instant, Result<Rc<str>, CallError>)>,
+    latest: Option<(Instant, Result<Rc<Report>, CallError>)>,
 }
 
 impl Peer {
-    fn recent(&self) -> Option<&Result<Rc<str>, CallError>> {
+    fn recent(&self) -> Option<&Result<Rc<Report>, CallError>> {
         self.latest.as_ref().filter(|(at, _)| at.elapsed() < AGE_MAX).map(|(_, result)| result)
     }
 }
@@ -56,7 +61,8 @@ impl PeerReports {
                 // No client waits for the call, so an earlier report would hide the failure.
                 peer.latest.take_if(|(_, result)| result.is_ok());
             }
-            if liveness == Liveness::Alive && peer.recent() != Some(&Err(CallError::Unreachable)) {
+            let is_unreachable = matches!(peer.recent(), Some(Err(CallError::Unreachable)));
+            if liveness == Liveness::Alive && !is_unreachable {
                 calls.extend(peer.call.clone());
             }
         }
@@ -67,12 +73,15 @@ impl PeerReports {
         }
     }
 
-    /// Returns the text of `INFO all` of each node that has answered recently.
-    pub(crate) fn recent(&self) -> Vec<(NodeId, Rc<str>)> {
+    /// Returns the `INFO all` of each node that has answered recently.
+    pub(crate) fn recent(&self) -> Vec<Rc<Report>> {
         let peers = self.0.borrow();
-        let reports = peers.iter().map(|(node, peer)| (*node, peer.borrow().recent().cloned()));
-        reports.filter_map(|(node, result)| Some((node, result?.ok()?))).collect()
+        peers.values().filter_map(|peer| peer.borrow().recent()?.clone().ok()).collect()
     }
+}
+
+pub(crate) fn host_of(cluster: &Cluster, node: NodeId) -> String {
+    cluster.view.topology().node(node).map(|node| node.host.to_string()).unwrap_or_default()
 }
 
 /// Starts a task that updates `peer`, and returns its completion.
@@ -81,7 +90,9 @@ fn fetch(gateway: &Gateway, node: NodeId, peer: Rc<RefCell<Peer>>) -> LocalBoxFu
     gateway.tasks.spawn_later(async move {
         let command = RemoteCommand::new(["info", "all"].map(str::as_bytes), REPORT_BYTES_MAX);
         let reply = command.run(&cluster, node).await;
-        let report = reply.and_then(|it| it.as_str().map(Rc::from).ok_or(CallError::Unreachable));
+        let text =
+            reply.and_then(|it| it.as_str().map(str::to_owned).ok_or(CallError::Unreachable));
+        let report = text.map(|text| Rc::new(Report::new(host_of(&cluster, node), text)));
         peer.replace(Peer { call: None, latest: Some((Instant::now(), report)) });
         drop(guard);
     });
