@@ -108,12 +108,17 @@ impl<'a> HyperLogLogRef<'a> {
 pub struct Union {
     /// In the dense encoding.
     registers: Vec<u8>,
+    has_member: bool,
     has_dense_member: bool,
 }
 
 impl Default for Union {
     fn default() -> Self {
-        Union { registers: vec![0; dense::BYTES - HEADER_BYTES], has_dense_member: false }
+        Union {
+            registers: vec![0; dense::BYTES - HEADER_BYTES],
+            has_member: false,
+            has_dense_member: false,
+        }
     }
 }
 
@@ -124,13 +129,18 @@ impl Union {
     /// Returns [`Corrupted`] if `other` is malformed. The union must be discarded then.
     pub fn merge(&mut self, other: HyperLogLogRef<'_>) -> Result<(), Corrupted> {
         let (theirs, ours) = (&other.bytes[HEADER_BYTES..], &mut self.registers[..]);
+        let is_first = !core::mem::replace(&mut self.has_member, true);
         if other.encoding() == RegisterEncoding::Sparse {
             return sparse::unpack(theirs, |index, value| {
                 dense::set(ours, index, value.max(dense::get(ours, index)));
             });
         }
         self.has_dense_member = true;
-        dense::merge(theirs, ours);
+        if is_first {
+            ours.copy_from_slice(theirs);
+        } else {
+            dense::merge(theirs, ours);
+        }
         Ok(())
     }
 
