@@ -64,7 +64,7 @@ fn assert_latency_matches_client(node: &Node, address: SocketAddr, request: &str
     });
     times.sort();
     let reported = histogram(node.address(), Stage::Request).since(&before);
-    let summary = format!("{:.40}: {reported}, {times:?}", request);
+    let summary = format!("{request:.40}: {reported}, {times:?}");
     assert_eq!(reported.count(), REQUESTS as u64, "{summary}");
     assert!((DELAY..times[REQUESTS / 2].mul_f64(1.2)).contains(&median(&reported)), "{summary}");
 }

@@ -64,9 +64,10 @@ fn oversized_session(hash_seed: u8) -> Session {
     session
 }
 
-/// Returns whether a reply depends on node-local access statistics, which snapshots do not contain.
+/// Returns whether a reply depends on what snapshots do not contain: access statistics, memory, or the
+/// flag of a string that has been changed in place.
 fn has_node_local_reply(args: &[String]) -> bool {
-    reports_memory(args) || args.iter().any(|arg| ["idletime", "freq"].contains(&arg.as_str()))
+    args[0] == "quoris.load" || args.iter().any(|arg| ["idletime", "freq"].contains(&arg.as_str()))
 }
 
 fn reports_memory(args: &[String]) -> bool {

@@ -273,6 +273,7 @@ fn merge_histograms(_: &Args<'_>, replies: Vec<NodeReply>) -> Reply {
 
 #[cfg(test)]
 mod tests {
+    use quoris_types::latency::Histogram;
 
     use super::redis_buckets;
 

@@ -81,7 +81,7 @@ impl PeerReports {
 }
 
 pub(crate) fn host_of(cluster: &Cluster, node: NodeId) -> String {
-    cluster.view.topology().node(node).map(|node| node.host.to_string()).unwrap_or_default()
+    cluster.view.topology().node(node).map(|node| node.host.clone()).unwrap_or_default()
 }
 
 /// Starts a task that updates `peer`, and returns its completion.
