@@ -45,6 +45,8 @@ pub struct BigKeyScan {
     /// The biggest keys so far, in descending size.
     pub biggest: Vec<BigKey>,
     pub prefixes: PrefixTotals,
+    /// The error that has ended the scan, if the user lacks a permission.
+    pub denial: Option<String>,
 }
 
 /// A shard ID and the state of its scan.

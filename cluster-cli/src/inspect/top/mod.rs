@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use self::{
-    big_keys::{ScanUpdate, scan_loop},
+    big_keys::{BigKeyScan, ScanUpdate, scan_loop},
     model::Model,
     sampler::{SampleResult, sample_loop},
     screen::{Screen, render_text},
@@ -54,6 +54,7 @@ const DEFAULT_SIZE: (u16, u16) = (80, 24);
 
 /// Runs the command.
 pub async fn run(args: &Top, connector: &Connector) -> CliResult {
+    let connector = &connector.clone().with_client_name(TOP_CLIENT_NAME);
     // Fail early if the seed node is unreachable.
     let seed = fetch_report(&args.node, connector).await?;
     let mut monitor = Monitor::new(args, seed.identity(), connector);
@@ -82,6 +83,7 @@ fn build_screen(model: &Model) -> Option<Screen> {
         big_keys,
         prefixes: model.prefixes(),
         scanned_percent,
+        scan_denial: model.scan_denial(),
         ..Screen::default()
     })
 }
@@ -104,7 +106,7 @@ impl Monitor {
     fn new(args: &Top, seed: Identity, connector: &Connector) -> Self {
         let mut monitor = Self {
             interval: args.interval,
-            connector: connector.clone().with_client_name(TOP_CLIENT_NAME),
+            connector: connector.clone(),
             model: Model::default(),
             tasks: JoinSet::new(),
             samplers: BTreeMap::new(),
@@ -152,8 +154,17 @@ impl Monitor {
             if let Some(node) = scan_target(shard, status).filter(|_| !is_scanning) {
                 let (id, connector) = (shard.id.clone(), self.connector.clone());
                 let scan = scan_loop(id.clone(), node, connector, self.scans.0.clone());
+                let (shard, sender) = (id.clone(), self.scans.0.clone());
                 // If the node fails, the scan is restarted on another member.
-                let task = async move { drop(scan.await) };
+                let task = async move {
+                    if let Some(error) = scan.await.err().filter(CliError::is_permission_denied) {
+                        let denial = Some(error.to_string());
+                        let _ = sender
+                            .send((shard, BigKeyScan { denial, ..BigKeyScan::default() }))
+                            .await;
+                        std::future::pending::<()>().await;
+                    }
+                };
                 self.scanners.insert(id, self.tasks.spawn(task));
             }
         }
@@ -192,6 +203,7 @@ impl Monitor {
                 "big_keys": screen.big_keys,
                 "prefixes": screen.prefixes,
                 "keys_scanned_percent": screen.scanned_percent,
+                "scan_error": screen.scan_denial,
             }));
         } else {
             // The nodes get about half of the lines.

@@ -249,6 +249,10 @@ impl Model {
         (keys, (scanned_percent / shards * 100.0).min(100.0) as u64)
     }
 
+    pub fn scan_denial(&self) -> Option<String> {
+        self.scans.values().find_map(|scan| scan.denial.clone())
+    }
+
     /// Returns the prefixes whose keys take the most memory, among the keys scanned so far.
     pub fn prefixes(&self) -> Vec<PrefixTotal> {
         let mut totals = PrefixTotals::default();

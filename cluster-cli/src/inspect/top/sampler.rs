@@ -50,10 +50,12 @@ pub async fn sample_loop(
 ) {
     let mut ticker = interval(period);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut connection = None;
+    let (mut connection, mut has_slot_stats) = (None, true);
     loop {
         ticker.tick().await;
-        let sample = take_sample(&mut connection, &address, &connector).await;
+        let sample = take_sample(&mut connection, &address, &connector, has_slot_stats).await;
+        // Each refusal would count as an error in the node's statistics.
+        has_slot_stats = sample.as_ref().map_or(true, |it| it.slot_cpu_usec.is_some());
         let sample = sample.map_err(|error| {
             connection = None;
             error.into()
@@ -68,6 +70,7 @@ async fn take_sample(
     connection: &mut Option<Connection>,
     address: &Endpoint,
     connector: &Connector,
+    has_slot_stats: bool,
 ) -> CliResult<Sample> {
     let node = match connection {
         Some(node) => node,
@@ -75,10 +78,10 @@ async fn take_sample(
     };
     let report = query_report(node, address).await?;
     let latencies = parse_latencies(&node.call(&["INFO", "latency"]).await?);
-    let slot_cpu_usec = match node.call_raw(&HOT_SLOTS_COMMAND).await? {
-        Reply::Error(_) => None,
-        reply => measure::parse_slot_stats(&reply, "cpu-usec"),
-    };
+    let slot_stats =
+        if has_slot_stats { Some(node.call_raw(&HOT_SLOTS_COMMAND).await?) } else { None };
+    let slot_stats = slot_stats.filter(|reply| reply.as_error().is_none());
+    let slot_cpu_usec = slot_stats.and_then(|reply| measure::parse_slot_stats(&reply, "cpu-usec"));
     Ok(Sample { report, latencies, slot_cpu_usec })
 }
 

@@ -17,7 +17,7 @@ use super::{
     prefixes::PrefixTotal,
 };
 use crate::{
-    table::{format_bytes, format_count, pluralize},
+    table::{format_bytes, format_count, pluralize, wrap_text},
     view::Role,
 };
 
@@ -83,6 +83,8 @@ pub struct Screen {
     pub prefixes: Vec<PrefixTotal>,
     /// The percentage of keys that the big key scans have covered.
     pub scanned_percent: u64,
+    /// Why the user may not scan.
+    pub scan_denial: Option<String>,
     pub order: SortOrder,
     /// The number of node rows scrolled out of view.
     pub scroll_offset: usize,
@@ -218,7 +220,10 @@ impl Screen {
         };
         let width = usize::from(area.width);
         let heading = Line::from(format!("{title:<width$}")).style(HEADING);
-        draw_lines([heading].into_iter().chain(lines.map(Line::from)).collect(), area, buffer);
+        let denial =
+            self.scan_denial.as_ref().map_or_else(String::new, |it| wrap_text(it, width, ""));
+        let lines = denial.lines().map(String::from).chain(lines).map(Line::from);
+        draw_lines([heading].into_iter().chain(lines).collect(), area, buffer);
     }
 
     fn draw_key_bindings(&self, area: Rect, buffer: &mut Buffer) {

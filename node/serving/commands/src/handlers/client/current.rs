@@ -68,7 +68,7 @@ pub(super) const NO_TOUCH: NodeCommand = NodeCommand::new(
         "Stops the connection's reads from updating the LRU/LFU data of keys.",
     )
     .sub_args(&[ON_OFF])
-    .traits(Traits::CHANGES_CLIENT_SETTINGS),
+    .traits(Traits::CHANGES_CLIENT_SETTINGS.or(Traits::OBSERVER_POLL)),
     no_touch,
 );
 
