@@ -11,6 +11,7 @@ mod backup;
 mod connect;
 mod demo;
 mod error;
+mod feeds;
 mod import;
 mod indexes;
 mod inspect;
@@ -101,6 +102,7 @@ async fn run(cli: &mut Cli) -> CliResult {
         Command::Reshard(args) => reshard::reshard(args, connector).await,
         Command::Rebalance(args) => reshard::rebalance(args, connector).await,
         Command::Colocate(args) => colocate::run(args, connector).await,
+        Command::Feed { command } => feeds::run(command, connector).await,
         Command::Operate(args) => operate::run(args, connector).await,
         Command::Kubernetes { command } => kubernetes::run(command, connector).await,
         Command::Jobs(args) => jobs::run(args, connector).await,

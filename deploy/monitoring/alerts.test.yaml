@@ -85,6 +85,26 @@ tests:
               summary: Follower c:6379 is 50k entries behind
               description: The follower lags by more than 30 seconds of writes and could not take over promptly. Its disk, CPU or network is too slow, or it is still catching up.
 
+  - name: a feed alerts only on the leader that has its stream
+    interval: 1m
+    input_series:
+      - series: quoris_feed_stream_bytes{job="quoris", instance="a:9121", port="6379", feed="orders"}
+        values: 90x20
+      - series: quoris_feed_stream_bytes_max{job="quoris", instance="a:9121", port="6379", feed="orders"}
+        values: 100x20
+      - series: quoris_feed_stream_bytes{job="quoris", instance="b:9121", port="6380", feed="orders"}
+        values: 0x20
+      - series: quoris_feed_stream_bytes_max{job="quoris", instance="b:9121", port="6380", feed="orders"}
+        values: 100x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: QuorisFeedAlmostFull
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quoris, instance: "a:9121", port: "6379", feed: orders }
+            exp_annotations:
+              summary: The stream of the feed orders is almost full
+              description: A consumer group has stopped or cannot keep up; XINFO GROUPS shows which. At the limit, the feed refuses writes to its keys or drops records.
+
   - name: the memory alert fires only for Quoris nodes that cannot evict
     interval: 1m
     input_series:

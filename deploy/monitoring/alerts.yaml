@@ -63,6 +63,22 @@ groups:
         annotations:
           summary: 'Follower {{ $labels.follower }} is {{ $value | humanize }} entries behind'
           description: 'The follower lags by more than 30 seconds of writes and could not take over promptly. Its disk, CPU or network is too slow, or it is still catching up.'
+      - alert: QuorisFeedAlmostFull
+        expr: 'quoris_feed_stream_bytes > 0.8 * quoris_feed_stream_bytes_max'
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The stream of the feed {{ $labels.feed }} is almost full'
+          description: 'A consumer group has stopped or cannot keep up; XINFO GROUPS shows which. At the limit, the feed refuses writes to its keys or drops records.'
+      - alert: QuorisFeedBlocked
+        expr: 'quoris_feed_blocked == 1'
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The feed {{ $labels.feed }} is full, and holds back writes to its keys'
+          description: 'Consume and acknowledge its stream, destroy the consumer group that lags, or drop the feed.'
       - alert: QuorisFrequentLeaderChanges
         expr: 'changes(quoris_term[1h]) > 3 and quoris_is_leader == 1'
         labels:

@@ -516,8 +516,10 @@ impl FaultProfile {
             _ => &[],
         };
         let is_supported = |workload| {
-            !matches!(workload, Workload::ExactlyOnce | Workload::Settings | Workload::Census)
-                && !unsupported.contains(&workload)
+            !matches!(
+                workload,
+                Workload::ExactlyOnce | Workload::Settings | Workload::Census | Workload::Feeds
+            ) && !unsupported.contains(&workload)
         };
         let mut workloads = Workload::pick_random(rng, count, is_supported);
         let aimed_at: &[Workload] = match self {

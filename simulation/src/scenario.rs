@@ -29,6 +29,8 @@ const CLIENTS_PER_WORKLOAD: usize = 2;
 const GATEWAY_PERCENT: u64 = 40;
 /// How many of the runs with a standalone port also change settings.
 const SETTINGS_PERCENT: u64 = 30;
+/// How many of the runs have change feeds.
+const FEEDS_PERCENT: u64 = 25;
 /// How many of the runs with a standalone port get several shards, whatever their profile.
 const SEVERAL_SHARDS_PERCENT: u64 = 35;
 const FAULTS_PER_RUN: usize = 5;
@@ -185,6 +187,12 @@ impl Scenario {
             && gateway_rng.percent(SETTINGS_PERCENT)
         {
             random_workloads.push(Workload::Settings);
+        }
+        // After a loss of data, a feed starts again.
+        if !matches!(profile, FaultProfile::Disasters | FaultProfile::DataLoss)
+            && gateway_rng.percent(FEEDS_PERCENT)
+        {
+            random_workloads.push(Workload::Feeds);
         }
         let workloads = self.workload.map_or(random_workloads, |only| vec![only]);
         Plan { profile, spec, workloads, schedule, rng }

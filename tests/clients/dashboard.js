@@ -27,7 +27,7 @@ const OPERATOR_PAGES = {
   Configuration: "maxmemory-policy",
   History: "Where the time goes",
 };
-const DATA_PAGES = ["Keys", "Indexes", "Big keys", "Console"];
+const DATA_PAGES = ["Keys", "Indexes", "Feeds", "Big keys", "Console"];
 
 const [url, password, ...ports] = process.argv.slice(3);
 const nodes = ports.map((port) => connect(port, { password }));
@@ -145,8 +145,11 @@ const headers = { "quoris-session": session };
 assert.equal((await page.request.post(`${url}api/status`, { headers, data: {} })).status(), 401);
 
 console.log("The read-only role sees every page, and changes nothing");
+await eventually(() => nodes[0].call("FT.CREATE", "visible", "SCHEMA", "title", "TEXT"));
 await logIn(page, "watcher", "watch");
 await showsHealthy(page);
+await goTo(page, "Indexes");
+await main.getByRole("row", { name: /^visible .* Ready/ }).waitFor();
 for (const title of [...Object.keys(OPERATOR_PAGES), ...DATA_PAGES]) {
   await goTo(page, title);
   await showsPage(page, title);

@@ -8,9 +8,10 @@ fn every_data_command_has_a_case() {
     let cases = include_str!("../benches/compare/commands.txt").to_lowercase();
     let mut missing = Vec::new();
     let mut check = |name: String, command: &Command| {
-        // These need a running script, return a constant, cannot be pipelined, or are not sent by clients.
+        // These need a running script, return a constant, cannot be pipelined, are not sent by clients,
+        // or have no counterpart in Redis.
         let is_exempt = command.spec.script_role == Some(ScriptRole::Kills)
-            || ["help", "debug"].contains(&command.spec.name)
+            || ["help", "debug", "feed.record"].contains(&command.spec.name)
             || command.spec.flags.has(Flags::INTERNAL);
         if !is_exempt && !cases.contains(&format!("\n{name} ")) {
             missing.push(name);

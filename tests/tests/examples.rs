@@ -6,10 +6,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quoris_tests::binaries::root;
+use quoris_tests::client::query_text;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::program::{javascript, python};
 use quoris_tests::subprocess::run_command;
+use quoris_tests::wait;
 
 /// The long node timeout avoids spurious elections on a machine that runs nine debug builds.
 fn start_cluster() -> Cluster {
@@ -31,6 +33,8 @@ macro_rules! examples {
 examples! {
     cache_aside: "cache_aside.py",
     chat: "chat.mjs",
+    expired_sessions: "expired_sessions.py",
+    feed_cache: "feed_cache.py",
     geo_search: "geo_search.py",
     job_queue: "job_queue.mjs",
     langgraph_agent: "langgraph_agent.py",
@@ -76,6 +80,26 @@ fn langgraph_agent_resumes_after_its_leader_is_killed() {
     cluster.wait_until_healthy();
     let output = run("langgraph_agent.py", &cluster.nodes[(leader + 1) % 3]);
     assert!(output.contains("resumed from a checkpoint"), "{output}");
+}
+
+/// With one shard, the killed leader has the sessions, their outbox and the stream.
+#[test]
+fn expired_sessions_are_handled_through_a_leader_kill() {
+    let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "2000"]);
+    let leader = cluster.leaders()[0];
+    let (before, after) = cluster.nodes.split_at_mut(leader);
+    let (leader, after) = after.split_first_mut().expect("the leader is a member");
+    let seed = before.first().or(after.first()).expect("the shard has followers");
+    std::thread::scope(|scope| {
+        let mut command = python("examples/expired_sessions.py");
+        command.env("REDIS_URL", format!("redis://{}", seed.address()));
+        let worker = scope.spawn(|| run_command(command, "").success());
+        let has_session = || query_text(leader.address(), "XLEN example:expired:logins") != "0";
+        wait::until("a session expires", || (has_session() || worker.is_finished()).then_some(()));
+        leader.kill();
+        let output = worker.join().expect("the worker succeeds");
+        assert!(output.contains("1000 logouts"), "{output}");
+    });
 }
 
 #[test]

@@ -7,7 +7,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Inspection", &["status", "check", "doctor", "top", "log", "ping"]),
     ("Membership", &["add-node", "remove-node", "replace-node", "add-shard", "remove-shard"]),
     ("Slot", &["reshard", "rebalance", "colocate", "jobs"]),
-    ("Maintenance", &["failover", "drain", "config", "rotate-secret", "upgrade"]),
+    ("Maintenance", &["failover", "drain", "config", "feed", "rotate-secret", "upgrade"]),
     ("Backup and recovery", &["backup", "restore", "recover", "repair"]),
     ("Redis migration", &["import", "export", "compare"]),
     ("Shell", &["completions", "man"]),

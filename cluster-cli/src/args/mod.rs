@@ -3,6 +3,7 @@
 mod change;
 mod colocate;
 mod copy;
+mod feed;
 mod help;
 mod inspect;
 mod kubernetes;
@@ -30,6 +31,7 @@ pub use self::change::{
 };
 pub use self::colocate::{Colocate, ColocateAction, InitialRules};
 pub use self::copy::{Compare, CopyArgs, Export, Import, SourceServer};
+pub use self::feed::{CreateFeed, DropFeed, FeedCommand, FullPolicy};
 pub use self::inspect::{InspectArgs, PingArgs, Top};
 pub use self::kubernetes::{KubernetesCommand, PreStop};
 pub use self::node::{DEFAULT_NODE, NodeRole};
@@ -179,6 +181,11 @@ pub enum Command {
     Rebalance(Rebalance),
     /// Store a database or a key prefix in one slot, so that its keys can be used together
     Colocate(Colocate),
+    /// Create, list or drop change feeds, which append every change of some keys to a stream
+    Feed {
+        #[command(subcommand)]
+        command: FeedCommand,
+    },
     /// Run the controller: create, scale and repair a cluster to match a list of nodes
     // In errors, the generated usage would include `--node`, which does not apply.
     #[command(override_usage = "cluster-cli operate [OPTIONS] <HOST:PORT>...")]
@@ -434,8 +441,8 @@ pub struct Restore {
     /// Restore the available data even if the backup or archive is incomplete; exits with code 5
     #[arg(long)]
     pub allow_partial: bool,
-    /// Restore keys and functions only, not users, roles, settings, colocation rules and search
-    /// indexes
+    /// Restore keys and functions only, not users, roles, settings, colocation rules, search
+    /// indexes and feeds
     #[arg(long)]
     pub data_only: bool,
     /// Allow a non-empty cluster, and overwrite existing keys with the same names

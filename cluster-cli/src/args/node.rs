@@ -139,6 +139,7 @@ impl Command {
             Self::Reshard(args) => (Seed, &mut args.options.node),
             Self::Rebalance(args) => (Seed, &mut args.options.node),
             Self::Colocate(args) => (Seed, &mut args.target.node),
+            Self::Feed { command } => (Seed, &mut command.target_mut().node),
             Self::RotateSecret(args) => (Seed, &mut args.target.node),
             Self::Upgrade { command: UpgradeCommand::Finalize(args) } => {
                 (Seed, &mut args.target.node)
@@ -282,6 +283,7 @@ mod tests {
             ("reshard --to A --count 1,upgrade finalize", true, true),
             ("add-node a:1,remove-node a:1,replace-node a:1 b:1,add-shard a:1", false, true),
             ("remove-shard A,colocate,config get a,config set a b,export t:1", false, true),
+            ("feed list,feed create f --stream s,feed drop f", false, true),
             ("jobs,jobs list,jobs watch,jobs cancel --all", false, true),
             ("create,drain,failover,restore d --replace,import s:1 --replace", true, false),
             ("import s:1 --merge", true, false),

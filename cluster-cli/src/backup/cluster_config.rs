@@ -1,4 +1,4 @@
-//! The users, roles, settings and index definitions in a backup, and how they are restored.
+//! The users, roles, settings, indexes and feeds in a backup, and how they are restored.
 //!
 //! Nodes produce the text that is parsed here (`CLUSTER BACKUPINFO`):
 //!
@@ -9,6 +9,7 @@
 //! user <name> <rules>
 //! indexes <version of the search indexes, if it is not 0> <their records as JSON>
 //! dictionaries <the same version> <the spelling dictionaries as JSON, if there are any>
+//! feeds <version of the change feeds, if it is not 0> <their definitions as JSON>
 //! ```
 //!
 //! A restore never locks the operator out, never removes the password of the `default` user, and
@@ -20,11 +21,13 @@ use std::{cmp::max_by_key, collections::BTreeMap, mem::take, time::Duration};
 use quoris_config::{Config, table::lookup};
 use quoris_resp::Reply;
 use quoris_topology::{Dictionary, IndexRecord};
+use quoris_types::feed::Feeds;
 
 use crate::{
     connect::{Connection, connection::ReplyExt as _, retry},
     endpoint::Endpoint,
     error::{CliError, CliResult},
+    feeds,
     terminal::eprint_line,
     writer::{Request, Writer},
 };
@@ -51,6 +54,7 @@ pub struct ClusterConfig {
     indexes_version: u64,
     pub indexes: Vec<IndexRecord>,
     pub dictionaries: Vec<Dictionary>,
+    pub feeds: Feeds,
 }
 
 impl ClusterConfig {
@@ -74,6 +78,10 @@ impl ClusterConfig {
                     config.indexes = serde_json::from_slice(&rest).ok()?;
                 }
                 b"dictionaries" => config.dictionaries = serde_json::from_slice(&rest).ok()?,
+                b"feeds" => {
+                    config.feeds.version = str::from_utf8(&name).ok()?.parse().ok()?;
+                    config.feeds.definitions = serde_json::from_slice(&rest).ok()?;
+                }
                 _ => return None,
             }
         }
@@ -100,10 +108,14 @@ impl ClusterConfig {
             let json = serde_json::to_vec(&self.dictionaries).expect("they were JSON before");
             push_line("dictionaries", self.indexes_version.to_string().as_bytes(), &json);
         }
+        if !self.feeds.is_initial() {
+            let json = serde_json::to_vec(&self.feeds.definitions).expect("they were JSON before");
+            push_line("feeds", self.feeds.version.to_string().as_bytes(), &json);
+        }
         text
     }
 
-    /// Combines what the leaders of several shards reported: the newest users and indexes, and each
+    /// Combines what the leaders of several shards reported: the newest users, indexes and feeds, and each
     /// setting from the first shard that has it. A shard that was added later may still have the
     /// defaults.
     pub fn merge(configs: impl IntoIterator<Item = Self>) -> Option<Self> {
@@ -113,6 +125,7 @@ impl ClusterConfig {
             let latest = max_by_key(&mut first, &mut next, |it| it.indexes_version);
             let (indexes_version, indexes) = (latest.indexes_version, take(&mut latest.indexes));
             let dictionaries = take(&mut latest.dictionaries);
+            let feeds = max_by_key(take(&mut first.feeds), take(&mut next.feeds), |it| it.version);
             let (mut newer, older) =
                 if next.version > first.version { (next, first) } else { (first, next) };
             if newer.version == older.version {
@@ -120,7 +133,7 @@ impl ClusterConfig {
                 newer.roles = older.roles.into_iter().chain(newer.roles).collect();
                 newer.users = older.users.into_iter().chain(newer.users).collect();
             }
-            Self { settings, indexes_version, indexes, dictionaries, ..newer }
+            Self { settings, indexes_version, indexes, dictionaries, feeds, ..newer }
         })
     }
 
@@ -176,6 +189,19 @@ impl ClusterConfig {
         // Last, because it can end this tool's access.
         changes.commands.extend(own_user_command);
         changes
+    }
+
+    /// Creates the feeds. That follows the keys, whose loading is no change to report.
+    pub async fn restore_feeds(&self, target: &mut Writer) -> CliResult {
+        for feed in &self.feeds.definitions {
+            feeds::ensure_exists(feed, target).await.map_err(|error| {
+                let name = &feed.name;
+                CliError::unfinished(format!(
+                    "the keys are restored, but feed {name} is not: {error}"
+                ))
+            })?;
+        }
+        Ok(())
     }
 
     /// Stores the settings in the cluster, and returns how many were changed.

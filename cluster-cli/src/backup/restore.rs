@@ -10,8 +10,10 @@ use std::{
     time::Duration,
 };
 
+use quoris_diagnostics::feeds::feed_states;
 use quoris_resp::Reply;
 use quoris_types::colocation::{Colocation, Scope};
+use quoris_types::feed::Feed;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -21,6 +23,7 @@ use crate::{
         selection::{DbKey, Selection},
     },
     backup::{
+        cluster_config::ClusterConfig,
         indexes, pitr,
         restore_plan::{RestoreFile, RestorePlan, VerifiedBackup, read_header},
     },
@@ -66,6 +69,7 @@ pub async fn run(args: &Restore, connector: &Connector) -> CliResult {
         None => None,
     };
     check_target_cluster(&initial_status)?;
+    check_no_feeds(&initial_status, config)?;
     check_existing_keys(&initial_status, args.replace, args.yes)?;
     if !args.data_only && args.selection.is_identity() {
         let result =
@@ -93,18 +97,20 @@ pub async fn run(args: &Restore, connector: &Connector) -> CliResult {
     // Indexes need memory too.
     let eviction_check = check_evictions(&initial_status, &mut writer).await;
     progress.finish();
-    let (mut changed_settings, mut changed_users) = (Ok(0), 0);
+    let (mut feed_check, mut changed_settings, mut changed_users) = (Ok(()), Ok(0), 0);
     if let Some((config, acl_changes)) = config.zip(acl_changes) {
+        feed_check = config.restore_feeds(&mut writer).await;
         changed_settings = config.restore_settings(&mut writer).await;
         changed_users = acl_changes.apply(&mut writer).await?;
     }
-    let changed_settings = eviction_check.and(index_check).and(changed_settings)?;
+    let changed_settings = eviction_check.and(index_check).and(feed_check).and(changed_settings)?;
+    let feed_count = config.map_or(0, |config| config.feeds.definitions.len());
     let file_count = plan.parts.len();
     if args.output.json {
         let complete = plan.incomplete_reason.is_none();
         print_line(json!({
             "files": file_count, "keys": key_count, "users": changed_users, "settings": changed_settings,
-            "indexes": records.len(), "complete": complete
+            "indexes": records.len(), "feeds": feed_count, "complete": complete
         }));
     } else {
         if changed_users + changed_settings > 0 {
@@ -113,6 +119,9 @@ pub async fn run(args: &Restore, connector: &Connector) -> CliResult {
         }
         if !records.is_empty() {
             print_line(format_args!("restored search indexes: {}", records.len()));
+        }
+        if feed_count > 0 {
+            print_line(format_args!("restored feeds: {feed_count}"));
         }
         print_line(format_args!(
             "restored {} from {}",
@@ -152,6 +161,19 @@ async fn build_plan(
     }
     pitr::plan(&VerifiedBackup::open(&args.from, progress)?, &args.point, cluster_now_ms, progress)
         .await
+}
+
+/// The stream of a feed cannot be overwritten, and its consumers must learn that the keys were.
+fn check_no_feeds(target: &ClusterStatus, config: Option<&ClusterConfig>) -> CliResult {
+    let existing = feed_states(target);
+    let mut restored = config.iter().flat_map(|config| &config.feeds.definitions);
+    match restored.find(|feed| existing.contains_key(&feed.name)) {
+        Some(Feed { name, .. }) => Err(CliError::aborted(format!(
+            "the target has the feed {name} of the backup; run `cluster-cli feed drop {name}`, and \
+             the restore creates it again"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Refuses data of a cluster version that the target has not reached.

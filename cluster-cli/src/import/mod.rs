@@ -43,7 +43,7 @@ mod layout;
 mod listener;
 mod omissions;
 mod payload;
-mod scan;
+pub mod scan;
 mod source;
 mod surplus;
 mod tracking;
@@ -71,7 +71,7 @@ use crate::{
     address::Address,
     args::{CopyArgs, Export, Import, selection::Selection},
     backup::restore,
-    connect::{Connection, Connector, diagnostics},
+    connect::{Connection, Connector, ReplyExt as _, diagnostics},
     endpoint::Endpoint,
     error::{CliError, CliResult, ErrorCode},
     slots::colocate,
@@ -150,6 +150,18 @@ fn require_distinct(source: &LayoutWatcher, target: &LayoutWatcher) -> CliResult
     Ok(())
 }
 
+/// The stream of a feed can be neither deleted nor replaced.
+async fn require_no_feeds(target: &Writer) -> CliResult {
+    if target.is_quoris()
+        && !target.connect().await?.call_raw(&["FEED.LIST"]).await?.items().is_empty()
+    {
+        return Err(CliError::aborted(
+            "--replace would delete the streams of the target's feeds; drop them, or use --merge",
+        ));
+    }
+    Ok(())
+}
+
 /// Scans the source up to its first selected key, and fails if there is none.
 async fn require_selected_key(source: &LayoutWatcher, selection: &Selection) -> CliResult {
     for master in source.layout.masters() {
@@ -215,6 +227,7 @@ async fn plan(
     let source_types = key_types::supported_types(source).await?;
     let surplus = match mode {
         TargetMode::Replace => {
+            require_no_feeds(writer).await?;
             Surplus::find((source, &source_types), (target, writer), selection).await?
         }
         TargetMode::Empty | TargetMode::Merge => Surplus::default(),

@@ -20,7 +20,7 @@ const DIRECTIVES: [&str; 2] = ["maxmemory-policy", "notify-keyspace-events"];
 
 #[derive(Debug, Default)]
 pub struct Omissions {
-    /// Keys, indexes, modules and users, and failed checks for them. They need `--allow-omissions`.
+    /// Keys, indexes, modules, users and feeds, and failed checks for them. They need `--allow-omissions`.
     items: BTreeSet<String>,
     /// Differences that are often intended, or that the source cannot rule out.
     notes: BTreeSet<String>,
@@ -45,6 +45,9 @@ impl Omissions {
             let mut server = source.connect(&master.endpoint).await?;
             omissions.add_module_data(&mut server, master.info.is_quoris()).await?;
             omissions.add_users(&mut server, &mut target).await?;
+            if master.info.is_quoris() {
+                omissions.add_feeds(&mut server).await?;
+            }
             omissions.add_directives(&mut server, &mut target).await?;
             if master.info.number("number_of_cached_scripts") > 0 {
                 omissions
@@ -71,6 +74,14 @@ impl Omissions {
         {
             self.add(format!("any search indexes ({error})"));
         }
+        Ok(())
+    }
+
+    /// The stream of a feed is copied like any key, but nothing appends to it at the target.
+    async fn add_feeds(&mut self, source: &mut Connection) -> CliResult {
+        let feeds = source.call_raw(&["FEED.LIST"]).await?;
+        let names = feeds.items().iter().filter_map(|feed| feed.field("name")?.text());
+        self.items.extend(names.map(|name| format!("change feed {name}")));
         Ok(())
     }
 

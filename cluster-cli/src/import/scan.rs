@@ -32,6 +32,12 @@ impl Scan {
         Ok(Scan { server, databases, cursor: "0".to_owned(), total: info.key_count() })
     }
 
+    /// Leaves out the other databases.
+    pub fn only_database(mut self, db: u16) -> Scan {
+        self.databases.retain(|other| *other == db);
+        self
+    }
+
     /// Returns some keys of one database.
     pub async fn next(&mut self) -> CliResult<Option<Vec<DbKey>>> {
         let Some(&db) = self.databases.last() else { return Ok(None) };

@@ -114,6 +114,110 @@ pub mod chunk_ack {
         }
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedRequest {
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    #[prost(oneof = "feed_request::Action", tags = "3, 4, 5")]
+    pub action: ::core::option::Option<feed_request::Action>,
+}
+/// Nested message and enum types in `FeedRequest`.
+pub mod feed_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "3")]
+        Append(super::FeedAppend),
+        /// The engine's encoding of what a shard must know before it serves keys of the sender.
+        #[prost(bytes, tag = "4")]
+        Handover(::prost::bytes::Bytes),
+        #[prost(message, tag = "5")]
+        Inspect(super::FeedInspect),
+    }
+}
+/// Appends items of an outbox to the feed's stream, which this creates if necessary.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedAppend {
+    #[prost(uint64, tag = "1")]
+    pub feed: u64,
+    /// The ID of the shard that has the outbox.
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+    /// In the engine's encoding.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub batch: ::prost::bytes::Bytes,
+}
+/// Changes nothing. The reply waits for the leader's lease.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedInspect {
+    /// The shard must have installed this version of the definitions.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// If set, the shard must serve this key, which must be a stream or missing.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub stream: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint32, tag = "3")]
+    pub db: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedReply {
+    #[prost(enumeration = "feed_reply::Status", tag = "1")]
+    pub status: i32,
+    /// After an append, the stream has all items of the source up to this sequence number.
+    #[prost(uint64, tag = "2")]
+    pub mark: u64,
+    /// After an inspection, the number of items in the shard's outboxes.
+    #[prost(uint64, tag = "3")]
+    pub pending_items: u64,
+}
+/// Nested message and enum types in `FeedReply`.
+pub mod feed_reply {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Status {
+        /// The node is not the leader, lacks the feed, or does not serve the stream. Retry.
+        NotReady = 0,
+        Done = 1,
+        /// The stream has reached its limit, or the shard has no memory or disk space.
+        Full = 2,
+        WrongType = 3,
+    }
+    impl Status {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::NotReady => "NOT_READY",
+                Self::Done => "DONE",
+                Self::Full => "FULL",
+                Self::WrongType => "WRONG_TYPE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NOT_READY" => Some(Self::NotReady),
+                "DONE" => Some(Self::Done),
+                "FULL" => Some(Self::Full),
+                "WRONG_TYPE" => Some(Self::WrongType),
+                _ => None,
+            }
+        }
+    }
+}
 /// Generated client implementations.
 pub mod migration_client {
     #![allow(
@@ -230,6 +334,28 @@ pub mod migration_client {
                 .insert(GrpcMethod::new("quoris.migration.v1.Migration", "Transfer"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Operates the change feeds, on the leader of another shard.
+        pub async fn feed(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FeedRequest>,
+        ) -> std::result::Result<tonic::Response<super::FeedReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quoris.migration.v1.Migration/Feed",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quoris.migration.v1.Migration", "Feed"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -256,6 +382,11 @@ pub mod migration_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::MigrationChunk>>,
         ) -> std::result::Result<tonic::Response<Self::TransferStream>, tonic::Status>;
+        /// Operates the change feeds, on the leader of another shard.
+        async fn feed(
+            &self,
+            request: tonic::Request<super::FeedRequest>,
+        ) -> std::result::Result<tonic::Response<super::FeedReply>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct MigrationServer<T> {
@@ -377,6 +508,49 @@ pub mod migration_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quoris.migration.v1.Migration/Feed" => {
+                    #[allow(non_camel_case_types)]
+                    struct FeedSvc<T: Migration>(pub Arc<T>);
+                    impl<T: Migration> tonic::server::UnaryService<super::FeedRequest>
+                    for FeedSvc<T> {
+                        type Response = super::FeedReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FeedRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Migration>::feed(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FeedSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -14,6 +14,62 @@ pub(crate) struct Mutant {
 
 pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
+        description: "a feed's key expires on both shards of a colocation change",
+        arguments: "--profile colocation --workload feeds",
+        file: "node/state/engine/src/command/feeds/mod.rs",
+        original: "placement.is_blocked(db, key)",
+        replacement: "!ENABLED && ORIGINAL",
+    },
+    Mutant {
+        description: "a feed's stream accepts a record again",
+        arguments: "--profile outages --workload feeds",
+        file: "node/state/engine/src/commands/feeds.rs",
+        original: "sequence <= mark",
+        replacement: "!ENABLED && ORIGINAL",
+    },
+    Mutant {
+        description: "a feed's stream ignores barriers",
+        arguments: "--profile migrations --workload feeds",
+        file: "node/state/engine/src/commands/feeds.rs",
+        original: "inbox.mark(source) < sequence",
+        replacement: "!ENABLED && ORIGINAL",
+    },
+    Mutant {
+        description: "a feed's marks do not move with its stream",
+        arguments: "--profile migrations --workload feeds",
+        file: "node/state/engine/src/command/feeds/mod.rs",
+        original: "state.inbox.merge(inbox);",
+        replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
+        description: "a colocation change does not hand over the feeds",
+        arguments: "--profile colocation --workload feeds",
+        file: "node/serving/shard/src/colocation/mod.rs",
+        original: "self.hand_over_feeds().await?;",
+        replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
+        description: "a feed keeps the records of an undone script",
+        arguments: "--profile outages --workload feeds",
+        file: "node/state/engine/src/apply/engine.rs",
+        original: "effects.feeds.truncate(mark.feed_record_count);",
+        replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
+        description: "a feed releases records that its stream has not taken",
+        arguments: "--profile outages --workload feeds",
+        file: "node/serving/shard/src/feeds/relay.rs",
+        original: "marks.borrow().to_string()",
+        replacement: "if ENABLED { u64::MAX.to_string() } else { ORIGINAL }",
+    },
+    Mutant {
+        description: "a feed misses the expiry of a key",
+        arguments: "--profile outages --workload feeds",
+        file: "node/state/engine/src/command/context/write.rs",
+        original: "self.note_feed_removal(key, Event::Expired)",
+        replacement: "if !ENABLED { ORIGINAL }",
+    },
+    Mutant {
         description: "across shards, an ordinary request ignores locks",
         arguments: "--across-shards --profile outages --workload bank",
         file: "node/serving/gateway/src/dispatch/checks.rs",

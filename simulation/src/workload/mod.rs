@@ -11,6 +11,7 @@ pub mod consumer_group;
 pub mod deletion;
 mod exactly_once;
 mod expiry;
+pub(crate) mod feed;
 mod lease;
 pub mod lock;
 pub mod multi;
@@ -80,6 +81,8 @@ pub enum Workload {
     Census,
     /// Searches through every node, for documents that change and expire.
     Search,
+    /// Changes of lists, and the replay of their change feed.
+    Feeds,
 }
 
 impl Workload {
@@ -120,6 +123,7 @@ impl Workload {
             Workload::Leases => lease::run(&mut context).await,
             Workload::Census => census::run(&mut context).await,
             Workload::Search => search::run(&mut context).await,
+            Workload::Feeds => feed::run(&mut context).await,
         }
         context.running.set(context.running.get() - 1);
     }
@@ -134,6 +138,7 @@ impl Workload {
             | Workload::Deletions
             | Workload::ExactlyOnce
             | Workload::Census
+            | Workload::Feeds
             | Workload::Leases => {}
             Workload::Appends => append::finish(&mut context).await,
             Workload::Transactions => multi::finish(&mut context).await,

@@ -43,6 +43,7 @@
 //! - `transfer`: `import`, `backup`, `restore` and `export` of `small` and of `large` keys
 //! - `failover`: 20 leader kills
 //! - `features`: TLS, a restricted ACL user, a Redis replica
+//! - `feeds`: the cost of a change feed, and the delay of its records
 //! - `sustained`: large values, for long enough to include snapshots
 //! - `scale`: failover, resharding and a full restart with 99 nodes
 //! - `idle-cluster`: CPU usage of idle clusters
@@ -63,6 +64,7 @@ mod eviction;
 mod failover;
 mod fan_out;
 mod features;
+mod feeds;
 mod filter;
 mod hit_rate;
 mod idle;
@@ -128,7 +130,7 @@ fn main() -> Result<()> {
     if is_complete {
         let all = "throughput commands capacity spread collections messages scripts idle standalone zones \
                    memory json search corpus eviction snapshots catch-up migration failover features sustained \
-                   transactions transfer idle-cluster scale";
+                   transactions transfer feeds idle-cluster scale";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
     let run = page::describe_run()?;
@@ -179,6 +181,7 @@ fn run_suite(suite: &str, options: BenchOptions) -> Result<()> {
         "transfer" => transfer::run(options, filter),
         "failover" => failover::run(options),
         "features" => features::run(options),
+        "feeds" => feeds::run(options),
         "scale" => scale::run(),
         "idle-cluster" => scale::idle(),
         "sustained" => sustained::run(options),

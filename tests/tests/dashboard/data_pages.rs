@@ -47,6 +47,11 @@ fn index_page_lists_and_queries_indexes() {
 }
 
 #[test]
+fn feed_page_shows_lag_and_usage() {
+    run_in_browser("tests/clients/dashboard_feeds.js");
+}
+
+#[test]
 fn big_keys_covers_every_database() {
     run_in_browser("tests/clients/dashboard_big_keys.js");
 }

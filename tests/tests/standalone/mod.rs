@@ -11,6 +11,7 @@ mod copies;
 mod directives;
 mod documents;
 mod exactly_once;
+mod feeds;
 mod forwarding;
 mod frameworks;
 mod gathering;

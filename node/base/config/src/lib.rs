@@ -63,7 +63,7 @@ pub use set::{Change, ChangedDirective};
 pub use suggest::nearest;
 use table::DIRECTIVES;
 pub use users::{ConfiguredUser, PrincipalKind};
-pub use value::Value;
+pub use value::{Value, parse_memory};
 
 /// Hard limit on the size of a request or transaction, regardless of configuration. A request must
 /// fit in one Raft log entry.

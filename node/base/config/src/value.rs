@@ -148,7 +148,7 @@ fn in_range(number: i64, min: i64, max: i64) -> Result<i64, ValueError> {
 }
 
 /// Parses a size with an optional unit. Returns `None` if it is malformed or overflows an `i64`.
-pub(super) fn parse_memory(arg: &str) -> Option<i64> {
+pub fn parse_memory(arg: &str) -> Option<i64> {
     let digits = arg.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = arg.split_at(digits);
     let factor = match unit.to_ascii_lowercase().as_str() {

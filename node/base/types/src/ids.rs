@@ -1,4 +1,4 @@
-//! Identifiers of Raft nodes and groups.
+//! Identifiers of Raft nodes, groups and jobs.
 
 use alloc::borrow::ToOwned as _;
 use alloc::string::String;
@@ -18,4 +18,11 @@ impl GroupId {
     pub fn topology() -> Self {
         Self("topology".to_owned())
     }
+}
+
+/// Returns the generation of the disaster recovery that changes slots under this job ID, which has 12
+/// zero bytes and the generation. `None` for the ID of a migration.
+pub fn recovery_generation(job: &[u8; 20]) -> Option<u64> {
+    let (zeros, generation) = job.split_last_chunk()?;
+    zeros.iter().all(|byte| *byte == 0).then(|| u64::from_be_bytes(*generation))
 }

@@ -19,6 +19,7 @@ extern crate alloc;
 
 pub mod colocation;
 mod crc64;
+pub mod feed;
 mod ids;
 pub mod latency;
 pub mod observer;
@@ -31,7 +32,7 @@ mod slot_set;
 pub mod version;
 
 pub use crc64::{CRC64, Crc64Digest, crc64};
-pub use ids::{GroupId, RaftId};
+pub use ids::{GroupId, RaftId, recovery_generation};
 pub use raft::{Epoch, LogIndex, LogPosition, Term};
 pub use reply_code::{FAILOVER_MASTER_DOWN, ReplyCode};
 pub use size_class::size_class;

@@ -39,6 +39,9 @@ pub const PARTIAL_GROUPS: u32 = SAFE_DEFAULTS;
 /// Leaders accept several blocking pops in one forwarded request.
 pub const PIPELINED_POPS: u32 = SAFE_DEFAULTS;
 
+/// Change feeds.
+pub const FEEDS: u32 = SAFE_DEFAULTS;
+
 /// The oldest version at which this release serves clients: the newest of the previous release.
 /// Stored data is readable from [`FIRST`] on, and an older cluster raises its version by itself.
 pub const OLDEST: u32 = SHARDING;

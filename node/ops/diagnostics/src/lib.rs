@@ -32,6 +32,7 @@
 
 pub mod address;
 pub mod endpoint;
+pub mod feeds;
 pub mod findings;
 pub mod health;
 pub mod job;

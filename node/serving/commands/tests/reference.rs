@@ -24,7 +24,7 @@ see the [configuration reference](configuration.md).
 This page is generated from the command declarations, which `COMMAND DOCS` also uses.
 ";
 
-const GROUPS: [(Group, &str); 7] = [
+const GROUPS: [(Group, &str); 8] = [
     (Group::Connection, "Connections"),
     (Group::Server, "Server"),
     (Group::Generic, "Replication and key migration"),
@@ -32,6 +32,7 @@ const GROUPS: [(Group, &str); 7] = [
     (Group::PubSub, "Pub/sub"),
     (Group::Transactions, "Transactions"),
     (Group::Search, "Search"),
+    (Group::Stream, "Change feeds"),
 ];
 
 fn commands() -> Vec<page::NamedCommand> {

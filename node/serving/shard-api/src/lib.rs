@@ -41,8 +41,8 @@ pub use self::memory_guard::{MemoryGuard, MemoryShortage};
 pub use self::multi::{Condition, Predicate, Transaction};
 pub use self::request::{ForwardedRequest, ItemKind, Request, is_null_reply, parse_spans};
 pub use self::service::{
-    Admission, BlockedRequest, Blocking, BlockingStats, FiberResult, KeyCheck, LeaderState,
-    Leadership, LockSubject, Memory, NoRoom, Reads, ReplicaState, RunningScript, Scripts,
-    ServiceState, Sessions, ShardService, StopScriptError, Transactions, Unresolved, WatchStatus,
-    Watches, Writes,
+    Admission, BlockedRequest, Blocking, BlockingStats, FeedBacklog, FiberResult, KeyCheck,
+    LeaderState, Leadership, LockSubject, Memory, NoRoom, Reads, ReplicaState, RunningScript,
+    Scripts, ServiceState, Sessions, ShardService, StopScriptError, Transactions, Unresolved,
+    WatchStatus, Watches, Writes,
 };

@@ -56,6 +56,8 @@ pub struct ServiceState {
     pub is_speculative: bool,
     /// Requests must pass [`Transactions::lock`].
     pub has_locks: bool,
+    /// Writes must pass [`Writes::feed_backlog`].
+    pub has_full_feed: bool,
 }
 
 /// This node's leadership at one instant.
@@ -227,6 +229,27 @@ pub enum NoRoom {
     IndexBacklog,
 }
 
+/// A write concerns a change feed whose outbox is full.
+#[derive(Clone, Debug)]
+pub struct FeedBacklog {
+    /// The feed's stream takes no records. Otherwise the write can wait for the relay.
+    pub is_blocked: bool,
+    pub error: CommandError,
+}
+
+impl FeedBacklog {
+    pub fn new(feed_name: &str, is_blocked: bool) -> Self {
+        let text = if is_blocked {
+            format!(
+                "OOM command not allowed while the feed '{feed_name}' is full; consume its stream, or drop the feed"
+            )
+        } else {
+            format!("TRYAGAIN the feed '{feed_name}' cannot reach its stream")
+        };
+        FeedBacklog { is_blocked, error: CommandError::text(text) }
+    }
+}
+
 /// Whether a write fits into memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
@@ -249,6 +272,14 @@ pub trait Writes<C> {
 
     /// Whether a request names a key of a search index that is behind the writes.
     fn waits_for_index(&self, request: &Request<'_>) -> bool;
+
+    /// Returns why a write must not join the open batch, given that [`ServiceState::has_full_feed`].
+    fn feed_backlog(
+        &self,
+        command: &quoris_engine::Command,
+        args: &Args<'_>,
+        db: u16,
+    ) -> Option<FeedBacklog>;
 
     /// Decides about a write for which [`CommandInfo::needs_admission`] holds, and reserves its
     /// memory. With `is_overdue`, it is admitted or rejected instead of waiting.

@@ -88,6 +88,7 @@ impl Expiry {
                     )
                 });
                 self.writes.retain_unlocked(&mut expired.keys);
+                self.retain_recordable(&mut expired.keys);
                 if !expired.keys.is_empty() {
                     self.writes.propose(EXPIRY, removal_payload("quoris.expire", &expired.keys));
                     self.proposal_done.notified().await;
@@ -99,6 +100,12 @@ impl Expiry {
                 sleep(STEP_PAUSE).await;
             }
         }
+    }
+
+    /// The keys of a feed stay, hidden, until it can record their expiry.
+    fn retain_recordable(&self, keys: &mut Vec<(u16, Vec<u8>)>) {
+        let engine = self.engine.metadata();
+        keys.retain(|(db, key)| engine.feeds().has_room_for_removal(engine.placement(), *db, key));
     }
 
     /// Removes everything that has expired at `now_ms`, even if active expiry is off. False if an

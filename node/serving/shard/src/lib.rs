@@ -52,6 +52,7 @@ mod colocation;
 mod engine_cell;
 mod eviction;
 mod expiry;
+mod feeds;
 mod full_resync;
 mod group;
 mod host;
@@ -81,6 +82,7 @@ pub use quoris_engine::VERSION as ENGINE_VERSION;
 
 pub use self::budget::{BackgroundStats, BackgroundTask, StepStats};
 pub use self::engine_cell::KeyCount;
+pub use self::feeds::{FeedStatus, ShardFeeds, StreamError};
 pub use self::full_resync::ResyncSnapshot;
 pub use self::host::{BufferUsage, Host, MemoryLimit, ShardOptions};
 pub use self::import::{

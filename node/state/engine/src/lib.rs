@@ -84,7 +84,7 @@ pub use command::context::{LookupStats, ReadCx, ScriptCx, WriteCx};
 pub use command::effects::{Effects, Interests};
 pub use command::propagation::{ReplicationBuffer, ReplicationStream, ResyncStatus};
 pub use command::{Args, Command, CommandTable, PreparedKey, Propagation, Run};
-pub use command::{acl, effects, growth, options, scripting, spec};
+pub use command::{acl, effects, feeds, growth, options, scripting, spec};
 pub use error::{CommandError, Result};
 pub use keyspace::boxed::Boxed;
 pub use keyspace::migration::{MigrationAttempt, SlotChange, SlotSet, SlotState, SlotStates};

@@ -12,6 +12,7 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use quoris_types::feed::Feeds;
 use quoris_types::{Epoch, SLOT_COUNT, Slot, SlotRange, SlotSet, Term};
 
 use crate::change::{Change, ChangeError, ChangeOutcome};
@@ -74,6 +75,7 @@ impl Topology {
                 })
             }),
             // These advance the epoch, so that a node which replays the log keeps its newer copy.
+            Change::SetFeeds(feeds) => self.set_feeds(feeds),
             Change::Colocate { scope, is_enabled } => {
                 self.colocate(scope, is_enabled).map(Effect::client_visible_if)
             }
@@ -291,6 +293,17 @@ impl Topology {
         }
         self.functions = Some(Arc::new(functions));
         Ok(Internal)
+    }
+
+    fn set_feeds(&mut self, feeds: Feeds) -> Result<Effect, ChangeError> {
+        if *self.feeds == feeds {
+            return Ok(NoChange);
+        }
+        if feeds.version != self.feeds.version + 1 {
+            return Err(ChangeError::FeedConflict);
+        }
+        self.feeds = Arc::new(feeds);
+        Ok(Effect::ClientVisible)
     }
 
     fn set_shard_function_version(

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use derive_more::Display;
 use quoris_types::colocation::{Colocation, RULES_MAX, Scope};
+use quoris_types::feed::Feeds;
 use quoris_types::{Epoch, ReplyCode, Slot, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
@@ -79,6 +80,8 @@ pub enum Change {
     SetSettings(SettingsChange),
     /// Creates, changes or drops search indexes or dictionaries.
     SetIndexes(IndexChange),
+    /// Replaces the definitions of the change feeds with their next version.
+    SetFeeds(Feeds),
     /// Starts to add or remove a colocation rule, or cancels the opposite change.
     Colocate { scope: Scope, is_enabled: bool },
     /// Records that a shard has applied the current version of the colocation rules.
@@ -230,6 +233,8 @@ pub enum ChangeError {
         "the dictionaries of a cluster are limited to {DICTIONARIES_BYTES_MAX} bytes in total"
     )]
     DictionariesTooLarge,
+    #[display("the feeds were changed at the same time")]
+    FeedConflict,
     #[display("another recovery has completed generation {generation}")]
     GenerationConflict { generation: u64 },
     #[display("the colocation rule for {_0} is being changed")]

@@ -18,6 +18,7 @@ use alloc::{format, vec};
 
 use derive_more::Display;
 use quoris_types::colocation::Colocation;
+use quoris_types::feed::Feeds;
 use quoris_types::{Epoch, SLOT_COUNT, SlotRange};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -126,6 +127,8 @@ struct TopologySnapshot {
     settings: ClusterSettings,
     #[serde(default, skip_serializing_if = "Indexes::is_initial")]
     indexes: Indexes,
+    #[serde(default, skip_serializing_if = "Feeds::is_initial")]
+    feeds: Feeds,
     colocation: Colocation,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     previous_colocation: Option<Colocation>,
@@ -167,6 +170,7 @@ impl Topology {
             users: self.users().map(|users| Users::clone(users)),
             settings: self.settings.clone(),
             indexes: self.indexes().clone(),
+            feeds: self.feeds().clone(),
             colocation: self.colocation.clone(),
             previous_colocation: self.previous_colocation.clone(),
             fence: self.fence.clone(),
@@ -202,6 +206,7 @@ impl Topology {
             users: snapshot.users.map(Arc::new),
             settings: snapshot.settings,
             indexes: Arc::new(snapshot.indexes),
+            feeds: Arc::new(snapshot.feeds),
             colocation: snapshot.colocation,
             previous_colocation: snapshot.previous_colocation,
             fence: snapshot.fence,

@@ -60,8 +60,7 @@ impl JobId {
 
     /// The inverse of [`JobId::for_recovery`]. `None` for the ID of a migration.
     pub fn recovery_generation(&self) -> Option<u64> {
-        let (zeros, generation) = self.as_bytes().split_last_chunk()?;
-        zeros.iter().all(|byte| *byte == 0).then(|| u64::from_be_bytes(*generation))
+        quoris_types::recovery_generation(self.as_bytes())
     }
 }
 

@@ -1,5 +1,5 @@
 //! The replicated cluster state (nodes, shards, slot ownership, migration jobs, function libraries,
-//! ACL users, settings, search indexes and colocation rules) and its accessors.
+//! ACL users, settings, search indexes, change feeds and colocation rules) and its accessors.
 //!
 //! These invariants are checked when a snapshot is decoded, and in debug builds after a change:
 //!
@@ -15,6 +15,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use quoris_types::colocation::Colocation;
+use quoris_types::feed::Feeds;
 use quoris_types::{Epoch, Slot, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
@@ -105,6 +106,7 @@ pub struct Topology {
     pub(crate) users: Option<Arc<Users>>,
     pub(crate) settings: ClusterSettings,
     pub(crate) indexes: Arc<Indexes>,
+    pub(crate) feeds: Arc<Feeds>,
     pub(crate) colocation: Colocation,
     /// The rules before the change whose keys are moving, if it can be undone.
     pub(crate) previous_colocation: Option<Colocation>,
@@ -118,6 +120,10 @@ impl Topology {
     /// Returns the empty state before the first change.
     pub fn unformed() -> Self {
         Self::default()
+    }
+
+    pub fn feeds(&self) -> &Feeds {
+        &self.feeds
     }
 
     /// Builds the topology that a valid bootstrap plan describes. Shards get consecutive config

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use quoris_resp::Reply;
-use quoris_tests::client::{RespConnection, query, query_text, text};
+use quoris_tests::client::{RespConnection, describe, query, query_text, text};
 use quoris_tests::cluster::Cluster;
 use quoris_tests::migration::{jobs, migrate_and_wait, start_migration, wait_until_moved};
 use quoris_tests::node::Node;
@@ -594,6 +594,32 @@ fn the_slots_of_a_lost_shard_can_go_to_new_nodes_or_stay_empty() {
     recover(&cluster, &["--empty"]).success();
     assert_eq!(send(&cluster, &format!("EXISTS {FIRST}")), "0");
     wait_until_check_passes(&cluster);
+}
+
+/// The survivor's outbox is full, because the stream was on the lost shard.
+#[test]
+fn a_feed_continues_after_the_shard_of_its_stream_is_restored() {
+    let (mut cluster, files) = start_with_archive(2, 1);
+    let (stream, seed) =
+        (format!("{FIRST}changes"), cluster.nodes[cluster.leader_of(LAST)].address());
+    assert_eq!(send(&cluster, &format!("SET {FIRST} restored")), "OK");
+    assert_eq!(query_text(seed, &format!("FEED.CREATE all {stream} VALUES MAXBYTES 65536")), "OK");
+    assert_eq!(send(&cluster, &format!("XGROUP CREATE {stream} readers 0")), "OK");
+    let backup = files.back_up(&cluster, "backup");
+    let lost = cluster.leader_of(FIRST);
+    kill(&mut cluster, &[lost]);
+    let pairs: String = (0..20).map(|number| format!(" {LAST}{number} {number:04000}")).collect();
+    assert_eq!(query_text(seed, &format!("MSET{pairs}")), "OK");
+
+    recover(&cluster, &["--backup", &backup]).success();
+    assert_eq!(send(&cluster, &format!("GET {FIRST}")), "restored");
+    let read = format!("XREADGROUP GROUP readers reader NOACK STREAMS {stream} >");
+    let mut records = String::new();
+    wait::until("the feed is reset", || {
+        records += &describe(&query(seed, &read).expect("the node replies"));
+        records.contains("reset").then_some(())
+    });
+    assert_eq!(records.matches("string").count(), 20, "only the survivor's writes have records");
 }
 
 #[test]

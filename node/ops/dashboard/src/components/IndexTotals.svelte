@@ -26,7 +26,7 @@
 
 <dl>
   <div class="card"><dt>Indexes</dt><dd>{formatCount(count)}</dd></div>
-  <div class="card"><dt>Memory on the leaders</dt><dd>{formatSum(fieldOfLeaders('search_used_memory_indexes'), formatBytes)}</dd></div>
+  <div class="card"><dt>Memory of all indexes</dt><dd>{formatSum(fieldOfLeaders('search_used_memory_indexes'), formatBytes)}</dd></div>
   <div class="card">
     <dt title="Changed keys that have yet to be indexed. A search indexes them before it runs.">Backlog</dt>
     <dd>{formatSum(fieldOfLeaders('quoris_search_backlog_keys'), (keyCount) => pluralize(keyCount, 'key'))}</dd>

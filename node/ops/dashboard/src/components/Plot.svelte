@@ -83,7 +83,7 @@
     return Array.from({ length: count }, (_, index) => first + ((last - first) * (index + 0.5)) / count)
   })
   const formatTick = (at: number) =>
-    last - first > 2 * 86400e3 ? new Date(at).toLocaleDateString('en-GB', { weekday: 'short', day: 'numeric' }) : formatTime(at).slice(0, 5)
+    last - first > 2 * 86400e3 ? new Date(at).toLocaleDateString('en-GB', { weekday: 'short', day: 'numeric' }) : formatTime(at).slice(0, last - first > 3600e3 ? 5 : 8)
 
   function onPointerMove(event: PointerEvent) {
     const box = (event.currentTarget as Element).getBoundingClientRect()

@@ -11,6 +11,7 @@
   import Configuration from '../pages/Configuration.svelte'
   import Console from '../pages/Console.svelte'
   import Events from '../pages/Events.svelte'
+  import Feeds from '../pages/Feeds.svelte'
   import History from '../pages/History.svelte'
   import Indexes from '../pages/Indexes.svelte'
   import Keys from '../pages/Keys.svelte'
@@ -21,6 +22,7 @@
     overview: ['Overview', Overview],
     keys: ['Keys', Keys],
     indexes: ['Indexes', Indexes],
+    feeds: ['Feeds', Feeds],
     slots: ['Slots', Slots],
     history: ['History', History],
     events: ['Events', Events],

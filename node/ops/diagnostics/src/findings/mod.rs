@@ -5,6 +5,7 @@ mod archive;
 mod audit;
 mod colocation;
 mod consistency;
+mod feeds;
 mod jobs;
 mod latency;
 mod nodes;
@@ -97,12 +98,13 @@ pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = diagnose_service(status);
     findings.extend(audit(status));
     findings.extend(archive::check(status));
+    findings.extend(feeds::check(status));
     sort(&mut findings);
     findings
 }
 
-/// Like [`diagnose`], without the findings of [`audit()`] and about the archive, which waiting does
-/// not resolve.
+/// Like [`diagnose`], without the findings of [`audit()`] and about the archive and the feeds, which
+/// waiting does not resolve.
 pub fn diagnose_service(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(raft::check(status));

@@ -28,4 +28,11 @@ impl Peers {
         let response = response.map_err(|status| rpc_error(&status))?;
         Ok(until_error(response.into_inner()).boxed_local())
     }
+
+    /// # Errors
+    /// Returns an error if the target is unreachable or rejects the request.
+    pub async fn call_feed(&self, request: wire::FeedRequest) -> io::Result<wire::FeedReply> {
+        let response = self.migration_client(request.to)?.feed(request).await;
+        Ok(response.map_err(|status| rpc_error(&status))?.into_inner())
+    }
 }

@@ -1,7 +1,9 @@
-//! The migration service of the cluster bus, which receives slots from a source shard.
+//! The migration service of the cluster bus, which receives slots and the records of change feeds
+//! from other shards.
 
 use std::rc::Rc;
 
+use futures::future::LocalBoxFuture;
 use futures::stream::{LocalBoxStream, StreamExt as _};
 use quoris_proto::migration as wire;
 use quoris_proto::migration::migration_server::Migration as MigrationRpc;
@@ -24,6 +26,9 @@ pub trait MigrationHandler: 'static {
     /// been checked. The returned stream is sent back while the connection lasts.
     fn accept(&self, header: wire::MigrationHeader, chunks: MigrationChunkStream)
     -> ChunkAckStream;
+
+    /// Answers a request about the change feeds.
+    fn feed(&self, action: wire::feed_request::Action) -> LocalBoxFuture<'static, wire::FeedReply>;
 }
 
 pub(super) struct MigrationService {
@@ -50,5 +55,16 @@ impl MigrationRpc for MigrationService {
         let acks = self.handler.accept(header, chunks.boxed_local());
         let acks = acks.take_until(wait_until_true(self.closed.clone()));
         Ok(Response::new(Box::pin(SendWrapper::new(acks.map(Ok)))))
+    }
+
+    async fn feed(
+        &self,
+        request: Request<wire::FeedRequest>,
+    ) -> Result<Response<wire::FeedReply>, Status> {
+        let wire::FeedRequest { cluster_id, to, action } = request.into_inner();
+        self.admin.check_recipient(&cluster_id, to)?;
+        let action = action.ok_or_else(|| Status::invalid_argument("the action is missing"))?;
+        let reply = SendWrapper::new(self.handler.feed(action));
+        Ok(Response::new(reply.await))
     }
 }

@@ -8,7 +8,9 @@ use std::rc::Rc;
 use futures::stream::{self, Stream, StreamExt as _};
 use quoris_bus::{ChunkAckStream, Peers};
 use quoris_env::Clock;
-use quoris_proto::migration::{ChunkAck, MigrationChunk, MigrationHeader};
+use quoris_proto::migration::{
+    ChunkAck, FeedReply, FeedRequest, MigrationChunk, MigrationHeader, feed_request,
+};
 use quoris_topology::migration::{Side, Step};
 use quoris_topology::{Change, JobId, Migration, NodeId};
 use serde::{Deserialize, Serialize};
@@ -81,6 +83,12 @@ impl Migrations {
     ) -> Option<ChunkAck> {
         let header = MigrationHeader { colocation_version, ..self.header(to) };
         self.peers.open_migration_stream(header, stream::iter([chunk])).await.ok()?.next().await
+    }
+
+    /// Returns `None` if the connection fails.
+    pub async fn call_feed(&self, to: NodeId, action: feed_request::Action) -> Option<FeedReply> {
+        let (cluster_id, to) = (self.view.cluster_id(), to.raft_id());
+        self.peers.call_feed(FeedRequest { cluster_id, to, action: Some(action) }).await.ok()
     }
 
     fn header(&self, to: NodeId) -> MigrationHeader {

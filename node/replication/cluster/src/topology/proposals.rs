@@ -40,8 +40,8 @@ impl CommitError {
     }
 }
 
-/// The versions of the users, settings, function libraries, colocation rules and search indexes in a
-/// topology.
+/// The versions of the users, settings, function libraries, colocation rules, search indexes and
+/// change feeds in a topology.
 struct RecordVersions {
     users: u64,
     settings: u64,
@@ -50,6 +50,7 @@ struct RecordVersions {
     /// The commit index of the topology group.
     index: u64,
     search_indexes: u64,
+    feeds: u64,
 }
 
 impl RecordVersions {
@@ -62,6 +63,7 @@ impl RecordVersions {
             self.colocation,
             self.index,
             self.search_indexes,
+            self.feeds,
         ]
         .map(u64::to_be_bytes)
         .concat()
@@ -77,6 +79,7 @@ impl RecordVersions {
             colocation: next(),
             index: next(),
             search_indexes: next(),
+            feeds: next(),
         }
     }
 }
@@ -250,7 +253,7 @@ impl Proposer {
     }
 
     /// Waits until this node has every change of users, settings, function libraries, colocation
-    /// rules and search indexes that was committed before the call. Returns false if that cannot be
+    /// rules, search indexes and feeds that was committed before the call. Returns false if that cannot be
     /// confirmed by `deadline`.
     ///
     /// A request that would change nothing according to the local topology must call this before
@@ -266,6 +269,7 @@ impl Proposer {
                     && local.functions >= leader.functions
                     && local.colocation >= leader.colocation
                     && local.search_indexes >= leader.search_indexes
+                    && local.feeds >= leader.feeds
             };
             changes.wait_for(is_current).await.is_ok()
         };
@@ -310,6 +314,7 @@ impl Proposer {
             colocation: topology.colocation().version,
             index: committed.map_or(0, |position| position.index.0),
             search_indexes: topology.indexes().version(),
+            feeds: topology.feeds().version,
         }
     }
 

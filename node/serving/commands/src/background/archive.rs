@@ -183,6 +183,11 @@ impl Server {
                 text.extend(format!("dictionaries {version} {json}\n").into_bytes());
             }
         }
+        if let version @ 1.. = topology.feeds().version {
+            let json =
+                serde_json::to_string(&topology.feeds().definitions).expect("it has no maps");
+            text.extend(format!("feeds {version} {json}\n").into_bytes());
+        }
         text
     }
 

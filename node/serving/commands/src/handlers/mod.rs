@@ -13,6 +13,7 @@ mod commandlog;
 mod config;
 mod connection;
 mod debug;
+mod feeds;
 pub(crate) mod function;
 mod hello;
 mod help;
@@ -51,6 +52,7 @@ pub static FAMILIES: &[&[NodeCommand]] = &[
     config::COMMANDS,
     connection::COMMANDS,
     debug::COMMANDS,
+    feeds::COMMANDS,
     hello::COMMANDS,
     hotkeys::COMMANDS,
     info::COMMANDS,

@@ -87,6 +87,9 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     }
     if !is_no_one {
         server.gateway.check_membership()?;
+        if !server.gateway.cluster.view.topology().feeds().definitions.is_empty() {
+            return Err(CommandError::fixed("ERR a replica cannot have feeds; drop them first"));
+        }
         let port = parse_i64(&args[2]).and_then(|port| u16::try_from(port).ok());
         let port = port.ok_or(CommandError::fixed("ERR Invalid master port"))?;
         let master = Some((args[1].escape_ascii().to_string(), port));

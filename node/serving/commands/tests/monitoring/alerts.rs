@@ -105,6 +105,22 @@ const ALERTS: &[Alert] = &[
         description: "The follower lags by more than 30 seconds of writes and could not take over promptly. Its disk, CPU or network is too slow, or it is still catching up.",
     },
     Alert {
+        name: "QuorisFeedAlmostFull",
+        severity: Warning,
+        expr: "quoris_feed_stream_bytes > 0.8 * quoris_feed_stream_bytes_max",
+        for_duration: "2m",
+        summary: "The stream of the feed {{ $labels.feed }} is almost full",
+        description: "A consumer group has stopped or cannot keep up; XINFO GROUPS shows which. At the limit, the feed refuses writes to its keys or drops records.",
+    },
+    Alert {
+        name: "QuorisFeedBlocked",
+        severity: Critical,
+        expr: "quoris_feed_blocked == 1",
+        for_duration: "30s",
+        summary: "The feed {{ $labels.feed }} is full, and holds back writes to its keys",
+        description: "Consume and acknowledge its stream, destroy the consumer group that lags, or drop the feed.",
+    },
+    Alert {
         name: "QuorisFrequentLeaderChanges",
         severity: Warning,
         expr: "changes(quoris_term[1h]) > 3 and quoris_is_leader == 1",

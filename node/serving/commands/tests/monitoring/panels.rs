@@ -189,6 +189,17 @@ pub const ROWS: &[Row] = &[
                 &[("rate(quoris_entries_proposed_total[$__rate_interval])", NODE)],
             )
             .help("One entry holds a batch of writes from concurrent clients."),
+            time_series(
+                "Feeds: stream usage",
+                "percentunit",
+                &[("max by (feed) (quoris_feed_stream_bytes / quoris_feed_stream_bytes_max)", "{{feed}}")],
+            )
+            .help("At 100%, a feed refuses writes to its keys or drops records."),
+            time_series(
+                "Feeds: undelivered records",
+                "short",
+                &[("sum by (feed) (quoris_feed_outbox_items)", "{{feed}}")],
+            ),
         ],
     },
     Row {

@@ -53,6 +53,18 @@ impl Session {
         user.is_none_or(|it| it.permissions.allows_prefixes(command, args, prefixes, access))
     }
 
+    /// Whether the client may run a request, and has `access` to a key that it does not declare.
+    pub fn may_access_key(
+        &self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+        key: &[u8],
+        access: KeyAccess,
+    ) -> bool {
+        let command = (entry.command_index, entry.command);
+        self.auth.user().is_none_or(|it| it.permissions.allows_key(command, args, key, access))
+    }
+
     /// Returns the user that this client's scripts run as, or `None` if it is unrestricted.
     pub(crate) fn script_caller(&self) -> Option<Rc<Caller>> {
         let user = self.auth.user().filter(|user| !user.script_permissions.is_unrestricted())?;

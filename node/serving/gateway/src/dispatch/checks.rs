@@ -33,6 +33,9 @@ static SPECULATION: Wait =
 pub(crate) static LOCKS: Wait =
     Wait { wakeup: Wakeup::Resume, keeps: Keeps::Nothing, detects_eof: false };
 
+/// The outbox of a feed is full until an entry releases its items.
+static FEED: Wait = Wait { wakeup: Wakeup::Proposal, keeps: Keeps::Timer, detects_eof: false };
+
 /// Why a request does not run now.
 pub(super) enum Refusal {
     Reject(CommandError),
@@ -121,6 +124,9 @@ impl Runner<'_> {
         if !IS_DIRECT && access.writes && !gateway.min_replicas.is_met() {
             self.check_min_replicas(subject)?;
         }
+        if !IS_DIRECT && access.writes && self.state.has_full_feed {
+            self.check_feeds(subject)?;
+        }
         if !IS_DIRECT && access.has_scripts {
             self.admit_script()?;
         }
@@ -141,7 +147,8 @@ impl Runner<'_> {
             && !(state.is_loading
                 || state.is_running_script
                 || state.is_speculative
-                || state.has_locks)
+                || state.has_locks
+                || state.has_full_feed)
             && !self.has_postponed_read()
             && !gateway.routing.has_master()
             && gateway.min_replicas.is_met()
@@ -205,6 +212,31 @@ impl Runner<'_> {
                 proxy.with(|state, _| state.on_stuck_lock());
                 Err(Refusal::Reject(node_error::CLUSTER_DOWN))
             }
+        }
+    }
+
+    /// Holds back a write to a change feed whose outbox is full.
+    #[cold]
+    fn check_feeds(&self, subject: Subject<'_>) -> Checked {
+        let Runner { gateway, session, .. } = *self;
+        let backlog = match subject {
+            Subject::Command { entry, parsed, input } => {
+                let db = session.options.db.get();
+                gateway.service.feed_backlog(entry.command, &parsed.args(input), db)
+            }
+            Subject::Transaction { transaction, .. } => {
+                transaction.requests().find_map(|(_, it)| {
+                    let command = gateway.registry.entry(it.command_index).command;
+                    gateway.service.feed_backlog(command, &it.args, it.db)
+                })
+            }
+        };
+        match backlog {
+            None => Ok(()),
+            Some(backlog) if backlog.is_blocked => Err(Refusal::Reject(backlog.error)),
+            Some(_) if self.has_joined_batch => Err(Refusal::AFTER_BATCH),
+            Some(backlog) if self.wait_timed_out() => Err(Refusal::Reject(backlog.error)),
+            Some(_) => Err(Refusal::until(&FEED)),
         }
     }
 

@@ -58,7 +58,12 @@ impl MigrateTask {
         dial: Dial,
     ) -> Result<Self> {
         let (parked, writes) = (Rc::clone(&gateway.parked), Rc::clone(&gateway.service));
-        Ok(MigrateTask { request: MigrateArgs::parse(args)?, db, parked, writes, shard, dial })
+        let (request, topology) = (MigrateArgs::parse(args)?, gateway.cluster.view.topology());
+        let is_stream = |key: &Vec<u8>| topology.feeds().by_stream(db, key).is_some();
+        if !request.copy && request.keys.iter().any(is_stream) {
+            return Err(quoris_engine::feeds::PROTECTED);
+        }
+        Ok(MigrateTask { request, db, parked, writes, shard, dial })
     }
 
     /// Transfers the keys and returns the status reply, `OK` or `NOKEY`.

@@ -25,6 +25,7 @@ use crate::admission::MemoryAdmission;
 use crate::budget::{BackgroundTask, StepRunner};
 use crate::clients::{ClientsLink, ShardLock};
 use crate::engine_cell::EngineCell;
+use crate::feeds::ShardFeeds;
 use crate::group::GroupCell;
 use crate::host::HostLink;
 use crate::proposals::InternalProposals;
@@ -55,6 +56,7 @@ pub(crate) struct ColocationSync<'a> {
     pub(crate) steps: &'a StepRunner,
     pub(crate) clock: &'a ShardClock,
     pub(crate) admission: &'a MemoryAdmission,
+    pub(crate) feeds: &'a ShardFeeds,
 }
 
 /// A key that a search has found.
@@ -131,6 +133,9 @@ impl ColocationSync<'_> {
                 }
                 _ => {}
             }
+            if installed.pending.is_some() {
+                self.hand_over_feeds().await?;
+            }
             Change::FollowColocation { shard, report }
         } else if !installed.is_newer_than(topology.colocation()) {
             // The rules determine the slot, and thus the lock, of a key.
@@ -147,6 +152,16 @@ impl ColocationSync<'_> {
             tracing::debug!(?error, "failed to report the colocation rules to the topology group");
         }
         None
+    }
+
+    /// Any shard may be the next to change a key of the scope, even one that no longer exists.
+    async fn hand_over_feeds(&self) -> Option<()> {
+        let (topology, own) = (self.cluster.view.topology(), self.cluster.view.shard_id());
+        let owners = topology.shards().iter().filter(|it| !topology.slots_of(it.id).is_empty());
+        for shard in owners.filter(|shard| shard.id != own) {
+            self.feeds.hand_over(shard.id).await.then_some(())?;
+        }
+        Some(())
     }
 
     /// Commits an entry after all commands that have been dispatched.

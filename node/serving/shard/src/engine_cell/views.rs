@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use quoris_engine::ScriptingStats;
 use quoris_engine::SentScripts;
+use quoris_engine::feeds::FeedTable;
 use quoris_engine::growth::Estimate;
 use quoris_engine::keyspace::{DefragCursor, Placement, Sizes};
 use quoris_engine::scripting::EvaluatedScripts;
@@ -39,6 +40,7 @@ impl<'e> Metadata<'e> {
         fn settings() -> &Settings;
         fn last_stamp() -> Stamp;
         fn transactions() -> &TransactionTable;
+        fn feeds() -> &FeedTable;
         fn causal_time_ms() -> u64;
         fn resolve(args: &Args<'_>) -> Option<&'static Command>;
         fn lacks_script(command: &Command, args: &Args<'_>) -> bool;

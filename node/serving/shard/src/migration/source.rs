@@ -33,6 +33,7 @@ use super::{ChangeSignal, JobAccess, LeaderJobContext, PAUSE, SlotHolds};
 use crate::accountant::Accountant;
 use crate::budget::{BackgroundTask, StepRunner};
 use crate::engine_cell::EngineCell;
+use crate::feeds::ShardFeeds;
 use crate::host::HostLink;
 use crate::proposals::ProposalOutcome;
 use crate::time::ShardClock;
@@ -70,6 +71,7 @@ struct ActiveAttempt {
     sealed_at: Option<Instant>,
     /// The target has been sent a shard timestamp from the time of the seal or later.
     has_sent_seal_time: bool,
+    has_handed_over_feeds: bool,
     rate_limiter: RateLimiter,
     meter: ProgressMeter,
     activity: ClientActivity,
@@ -100,6 +102,7 @@ pub(crate) struct SlotSender {
     pub(crate) accountant: Rc<Accountant>,
     pub(crate) rng: Rc<RefCell<Rng>>,
     pub(crate) holds: Rc<SlotHolds>,
+    pub(crate) feeds: Rc<ShardFeeds>,
 }
 
 impl SlotSender {
@@ -203,6 +206,7 @@ impl SlotSender {
             quorum_confirmed_at: None,
             sealed_at: None,
             has_sent_seal_time: false,
+            has_handed_over_feeds: false,
             rate_limiter: RateLimiter { last_sent_at: Instant::now() + delay, last_chunk_bytes: 0 },
             meter: ProgressMeter::default(),
             activity: ClientActivity::default(),
@@ -258,6 +262,13 @@ impl SlotSender {
                 progress.is_first_pass_done && !progress.has_oversized_element,
                 "all keys are sent before the slots change owner"
             );
+            if !active.has_handed_over_feeds {
+                active.has_handed_over_feeds = self.feeds.hand_over(job.to).await;
+                if !active.has_handed_over_feeds {
+                    sleep(PAUSE).await;
+                    return Ok(());
+                }
+            }
             let (keys, bytes) = (progress.keys_sent, progress.bytes_sent);
             debug_assert!(
                 ctx.local_slot_state(job)

@@ -30,6 +30,7 @@ impl<F: Frontend> Leadership for Service<F> {
             is_running_script: self.scripts.is_running(),
             is_speculative: !self.engine.is_committed(),
             has_locks: self.transactions.participant.borrow().has_locks(),
+            has_full_feed: self.engine.metadata().feeds().has_full_outbox(),
         }
     }
 

@@ -3,10 +3,11 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_engine::CommandError;
 use quoris_engine::spec::ReplySize;
+use quoris_engine::{Args, Command, CommandError};
 use quoris_shard_api::{
-    Admission, Client as _, Frontend, ItemKind, NoRoom, Reads as _, Request, Transaction, Writes,
+    Admission, Client as _, FeedBacklog, Frontend, ItemKind, NoRoom, Reads as _, Request,
+    Transaction, Writes,
 };
 use quoris_types::latency::Stage;
 use quoris_types::version::SAFE_DEFAULTS;
@@ -93,6 +94,11 @@ impl<F: Frontend> Writes<F::Client> for Service<F> {
     fn waits_for_index(&self, Request { command_index, args, db, .. }: &Request<'_>) -> bool {
         let is_held = |index| self.shard.indexes.holds_writers_of(*db, args.get(index));
         self.command(*command_index).any_key(args, is_held)
+    }
+
+    #[cold]
+    fn feed_backlog(&self, command: &Command, args: &Args<'_>, db: u16) -> Option<FeedBacklog> {
+        self.shard.feeds.backlog_for(db, command, args)
     }
 
     fn admit(&self, request: &Request<'_>, request_bytes: usize, is_overdue: bool) -> Admission {

@@ -7,12 +7,13 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt as _, stream};
 use quoris_bus::{ChunkAckStream, MigrationChunkStream, MigrationHandler};
 use quoris_consensus::ClockSkew;
 use quoris_engine::FunctionDryRun;
 use quoris_engine::{Args, SlotSet, SlotState, WorkBudget};
-use quoris_proto::migration::MigrationHeader;
+use quoris_proto::migration::{FeedReply, MigrationHeader, feed_request};
 use quoris_search::Definition;
 use quoris_storage::SnapshotFile;
 use quoris_topology::IndexRecord;
@@ -298,5 +299,15 @@ impl MigrationHandler for ShardMigrationHandler {
             shard.migrations.accept(incoming);
         }
         acks
+    }
+
+    fn feed(&self, action: feed_request::Action) -> LocalBoxFuture<'static, FeedReply> {
+        let shard = self.0.upgrade().filter(|shard| shard.is_leader());
+        Box::pin(async move {
+            match shard {
+                Some(shard) => shard.feeds.answer(action).await,
+                None => FeedReply::default(),
+            }
+        })
     }
 }

@@ -23,7 +23,6 @@ use quoris_resp::split_reply;
 use quoris_shard_api::{MemoryGuard, MemoryShortage};
 use quoris_topology::recovery::PoisonCommand;
 use quoris_types::{LogPosition, Term};
-use tokio::time::Instant;
 
 use super::Shard;
 use crate::budget::BackgroundTask;
@@ -379,6 +378,7 @@ impl StateMachine for ShardMachine {
         shard.migrations.on_slots_changed();
         shard.accountant.invalidate();
         self.set_applied(position);
+        shard.feeds.notify();
         shard.clients.get().on_state_replaced();
         Ok(())
     }
@@ -472,5 +472,8 @@ impl Shard {
         stats.evicted_keys.set(stats.evicted_keys.get() + effects.evicted);
         self.lazy_free.free(std::mem::take(&mut effects.garbage));
         self.indexes.on_entry_applied(effects.evicted > 0);
+        if effects.has_changed_feeds {
+            self.feeds.notify();
+        }
     }
 }

@@ -27,6 +27,7 @@ use crate::colocation::ColocationSync;
 use crate::engine_cell::EngineCell;
 use crate::eviction::{Eviction, VictimSelector};
 use crate::expiry::Expiry;
+use crate::feeds::ShardFeeds;
 use crate::full_resync::ResyncWriter;
 use crate::group::GroupCell;
 use crate::host::{Host, HostLink};
@@ -74,6 +75,7 @@ pub struct Shard {
     pub(crate) verifier: ReplicaVerifier,
     pub(crate) settings: SettingsSync,
     pub(crate) libraries: FunctionLibraries,
+    pub(crate) feeds: Rc<ShardFeeds>,
     resync: ResyncWriter,
     apply_monitor: ApplyMonitor,
     /// See [`Shard::delay_entry`].
@@ -145,6 +147,8 @@ impl Shard {
         let speculator =
             Speculator::new(&engine, &group, &host, &clients, &cluster, &sequencer, &accountant)
                 .with_limits(limits.scripts);
+        let feeds =
+            Rc::new(ShardFeeds::new(&engine, &group, &cluster, &proposals, &writes, &admission));
         let holds = Rc::new(SlotHolds::new(&host, &clients, &cluster));
         let migrations = Migrations::new(
             JobAccess::new(&engine, &group, &cluster, &proposals),
@@ -157,6 +161,7 @@ impl Shard {
                 accountant: Rc::clone(&accountant),
                 rng: Rc::clone(&rng),
                 holds: Rc::clone(&holds),
+                feeds: Rc::clone(&feeds),
             },
             SlotReceiver::new(&clock, &accountant, &eviction, &admission),
         );
@@ -175,6 +180,7 @@ impl Shard {
             expiry: Expiry::new(&engine, &steps, &writes),
             indexes: SearchIndexes::new(parts.indexes, index_links, limits.search),
             writes,
+            feeds,
             loading: Loading::new(),
             verifier: ReplicaVerifier::new(&engine, &cluster, &sequencer),
             settings: SettingsSync::new(parts.pending_settings, started_ms, &engine, &host),
@@ -232,6 +238,7 @@ impl Shard {
             shard.settings.run(&shard.group, &shard.cluster, &shard.sequencer).await
         });
         self.spawn(tasks, async |shard| shard.libraries.run().await);
+        self.spawn(tasks, async |shard| shard.feeds.run().await);
         self.spawn(tasks, async |shard| shard.indexes.run(|| shard.is_loaded()).await);
         self.spawn(tasks, async |shard| shard.colocation().run().await);
         self.spawn(tasks, async |shard| Rc::clone(&shard.migrations).run().await);
@@ -251,14 +258,39 @@ impl Shard {
 
     fn colocation(&self) -> ColocationSync<'_> {
         let Shard {
-            engine, group, host, clients, cluster, proposals, steps, clock, admission, ..
+            engine,
+            group,
+            host,
+            clients,
+            cluster,
+            proposals,
+            steps,
+            clock,
+            admission,
+            feeds,
+            ..
         } = self;
-        ColocationSync { engine, group, host, clients, cluster, proposals, steps, clock, admission }
+        ColocationSync {
+            engine,
+            group,
+            host,
+            clients,
+            cluster,
+            proposals,
+            steps,
+            clock,
+            admission,
+            feeds,
+        }
     }
 
     fn spawn(self: &Rc<Self>, tasks: &mut JoinSet<()>, task: impl AsyncFnOnce(&Shard) + 'static) {
         let shard = Rc::clone(self);
         tasks.spawn_boxed(async move { task(&shard).await });
+    }
+
+    pub fn feeds(&self) -> &ShardFeeds {
+        &self.feeds
     }
 
     pub fn stats(&self) -> &ShardStats {

@@ -52,6 +52,7 @@ impl Engine {
         }
         self.sessions.write_digest_input(&mut metadata);
         self.transactions.save(|_, value| metadata.extend_from_slice(value));
+        self.feeds.save(|_, value| metadata.extend_from_slice(value));
         metadata
     }
 

@@ -20,6 +20,7 @@ use crate::apply::transactions::TransactionTable;
 use crate::command::acl::CommandCatalog;
 use crate::command::context::{LookupStats, ReadCx, WriteCx};
 use crate::command::effects::{Effects, Interests};
+use crate::command::feeds::FeedTable;
 use crate::command::propagation::{
     self, BufferMark, PropagationNotes, ReplicationBuffer, ReplicationStream,
 };
@@ -31,10 +32,13 @@ use crate::command::spec::Group;
 use crate::command::{Args, Command, CommandTable, PreparedKey, Run, find_subcommand};
 use crate::commands;
 use crate::error::{CommandError, DB_OUT_OF_RANGE, REPLY_TOO_LARGE, Result, WRONG_TYPE};
-use crate::keyspace::{DefragCursor, Entry, Garbage, KeyHasher, Keyspace, Placement, ValueRef};
+use crate::keyspace::{
+    Collection as _, DefragCursor, Entry, Garbage, KeyHasher, Keyspace, Placement, ValueRef,
+};
 use crate::meter::Meter;
 use crate::rng::Rng;
 use crate::settings::Settings;
+use crate::types::Stream;
 use crate::version::VERSION;
 use crate::work::WorkBudget;
 
@@ -88,6 +92,7 @@ pub struct Engine {
     pub(crate) exports: BTreeMap<[u8; 20], Export>,
     pub(crate) sessions: SessionTable,
     pub(crate) transactions: TransactionTable,
+    pub(crate) feeds: FeedTable,
     /// Created by the first [`Engine::poll`] that needs it.
     pub(super) empty_state: Cell<Option<Box<EmptyState>>>,
 }
@@ -113,6 +118,7 @@ impl Engine {
             exports: BTreeMap::new(),
             sessions: SessionTable::default(),
             transactions: TransactionTable::default(),
+            feeds: FeedTable::default(),
             empty_state: Cell::new(None),
         }
     }
@@ -311,6 +317,22 @@ impl Engine {
         self.replication_stream.as_ref()
     }
 
+    /// It never holds uncommitted changes.
+    #[inline]
+    pub fn feeds(&self) -> &FeedTable {
+        &self.feeds
+    }
+
+    /// Returns whether the stream at `key` has entries that all its groups have acknowledged.
+    ///
+    /// # Errors
+    /// Returns `WRONGTYPE` if the key holds another type.
+    pub fn has_acknowledged_entries(&self, db: u16, key: &[u8]) -> Result<bool> {
+        let Some(entry) = self.live_entry(db, key, 0) else { return Ok(false) };
+        let stream = Stream::in_ref(entry.value()).ok_or(WRONG_TYPE)?;
+        Ok(commands::feeds::acknowledged_end(stream).is_some())
+    }
+
     /// Sets the Raft term of the entries that follow.
     #[inline]
     pub fn set_term(&mut self, term: Term) {
@@ -449,6 +471,7 @@ impl SuspendedEntry {
         EntryMark {
             rng: self.rng.clone(),
             effect_count: self.effects.list.len(),
+            feed_record_count: self.effects.feeds.len(),
             counters: [changes, expired, expired_fields, charged],
             budget,
             replication: self.effects.replication.mark(),
@@ -464,6 +487,7 @@ impl SuspendedEntry {
         let effects = &mut *self.effects;
         self.rng = mark.rng.clone();
         effects.list.truncate(mark.effect_count);
+        effects.feeds.truncate(mark.feed_record_count);
         [effects.changes, effects.expired, effects.expired_fields, effects.charged] = mark.counters;
         effects.budget = mark.budget;
         effects.replication.rewind(&mark.replication);
@@ -476,6 +500,7 @@ impl SuspendedEntry {
 pub(crate) struct EntryMark {
     rng: Rng,
     effect_count: usize,
+    feed_record_count: usize,
     counters: [u64; 4],
     budget: Option<u64>,
     replication: BufferMark,
@@ -541,6 +566,7 @@ impl EntryApplier<'_> {
             keyspace: &mut self.engine.keyspace,
             settings: &mut self.engine.settings,
             scripting: &mut self.engine.scripting,
+            feeds: &mut self.engine.feeds,
             table: &self.engine.table,
             meter: &self.engine.meter,
             rng: &mut self.rng,
@@ -627,6 +653,10 @@ impl EntryApplier<'_> {
         self.engine.charged_bytes += self.effects.charged;
         if self.engine.snapshot_writer.is_some() {
             self.engine.abandon_pass_over_limit();
+        }
+        if self.effects.feeds.len() > 0 {
+            self.engine.feeds.enqueue(&mut self.effects.feeds, self.engine.last_stamp.now_ms);
+            self.effects.has_changed_feeds = true;
         }
         self.effects.garbage = self.engine.keyspace.take_garbage();
         if self.effects.replication.has_overflowed() {

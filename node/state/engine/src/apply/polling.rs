@@ -7,6 +7,7 @@ use quoris_resp::Writer;
 use crate::apply::engine::{Engine, ReadParams, finish_reply};
 use crate::command::context::WriteCx;
 use crate::command::effects::{Effects, Interests};
+use crate::command::feeds::FeedTable;
 use crate::command::scripting::Scripting;
 use crate::command::spec::Polling;
 use crate::command::{Args, Command};
@@ -29,6 +30,7 @@ pub(crate) struct EmptyState {
     keyspace: Keyspace,
     settings: Settings,
     scripting: Scripting,
+    feeds: FeedTable,
 }
 
 impl Engine {
@@ -74,6 +76,7 @@ impl Engine {
                 keyspace: Keyspace::new(1, KeyHasher::new([0; 16])),
                 settings: Settings::default(),
                 scripting: Scripting::default(),
+                feeds: FeedTable::default(),
             })
         });
         let (mut effects, now_ms) = (Effects::default(), params.now_ms.max(self.last_stamp.now_ms));
@@ -81,6 +84,7 @@ impl Engine {
             keyspace: &mut state.keyspace,
             settings: &mut state.settings,
             scripting: &mut state.scripting,
+            feeds: &mut state.feeds,
             table: self.table(),
             meter: &self.meter,
             db: 0,

@@ -173,7 +173,9 @@ impl Backend for WriteBackend<'_, '_> {
             return false;
         }
         let control = engine.scripting.control.as_ref();
-        if control.is_some_and(|control| control.has_oversized_element(command, args)) {
+        if control.is_some_and(|control| control.has_oversized_element(command, args))
+            || !engine.feeds.admits_script_write(self.cx.db, command, args)
+        {
             drop(engine);
             self.roll_back_request();
             return false;

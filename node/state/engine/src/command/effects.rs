@@ -4,6 +4,7 @@ use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::command::feeds::Recorder;
 use crate::command::propagation::{PropagationNotes, ReplicationBuffer};
 use crate::keyspace::{Garbage, Key};
 
@@ -164,6 +165,7 @@ pub enum Effect {
 
 /// All effects and statistics of one applied log entry.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Effects {
     /// The effects in order of occurrence, filtered by [`Interests`].
     pub list: Vec<Effect>,
@@ -200,6 +202,9 @@ pub struct Effects {
     pub is_skipped: bool,
     /// The new value of the shard's replicated clock, if the entry set it back.
     pub time_reset_ms: Option<u64>,
+    /// The entry has changed the definitions of the feeds, or has added to an outbox.
+    pub has_changed_feeds: bool,
+    pub(crate) feeds: Recorder,
     /// The form in which the current command is propagated to Redis replicas.
     pub(crate) notes: PropagationNotes,
     /// The last command would have blocked if blocking were allowed.

@@ -9,6 +9,7 @@ pub mod acl;
 pub mod context;
 pub(crate) mod copies;
 pub mod effects;
+pub mod feeds;
 pub mod functions;
 pub mod growth;
 pub(crate) mod list;

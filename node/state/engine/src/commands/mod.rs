@@ -19,6 +19,7 @@ mod element_expiry;
 mod element_expiry_options;
 mod elements;
 mod expiry_options;
+pub mod feeds;
 pub(crate) mod functions;
 mod geo;
 mod hashes;
@@ -69,6 +70,7 @@ static FAMILIES: &[&[&[Command]]] = &[
     &[verify::COMMANDS],
     &[abort::COMMANDS],
     &[copies::COMMANDS],
+    &[feeds::COMMANDS],
 ];
 
 /// Returns all data commands, in a fixed order.

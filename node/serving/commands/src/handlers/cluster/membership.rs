@@ -25,6 +25,10 @@ use crate::server::Server;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+const UNDELIVERED_RECORDS: CommandError = CommandError::fixed(quoris_types::with_code!(
+    LastMember,
+    "ERR the shard has feed records to deliver; consume the stream of each full feed, or drop it"
+));
 const CANNOT_FORGET_SELF: CommandError =
     CommandError::fixed("ERR I tried hard but I can't forget myself...");
 const RESET_WITH_KEYS: CommandError =
@@ -340,9 +344,24 @@ fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
         return Err(CANNOT_FORGET_SELF);
     }
     cx.defer(async move |cx| {
+        await_empty_outboxes(cx.server, id).await?;
         cluster.forget(id).await.map_err(failure)?;
         cx.reply(|reply| reply.simple("OK"))
     })
+}
+
+/// The last member of a shard takes its outboxes with it. A shard that does not answer is given up.
+async fn await_empty_outboxes(server: &Server, node: NodeId) -> Result {
+    let (cluster, topology) = (&server.gateway.cluster, server.gateway.cluster.view.topology());
+    let shard = topology.shards().iter().find(|shard| shard.members == [node]);
+    let Some(shard) = shard.filter(|_| !topology.feeds().definitions.is_empty()) else {
+        return Ok(());
+    };
+    let pending = server.shard.feeds().await_shard(shard.id, 0);
+    match cluster.proposer.quorum_deadline().run(pending).await {
+        Ok(1..) => Err(UNDELIVERED_RECORDS),
+        Ok(0) | Err(_) => Ok(()),
+    }
 }
 
 fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

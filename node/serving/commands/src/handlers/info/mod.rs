@@ -7,6 +7,7 @@
 mod clients;
 mod commands;
 mod context;
+mod feeds;
 mod keyspace;
 mod memory;
 mod merge;
@@ -112,6 +113,7 @@ const SECTIONS: &[Section] = &[
     stats::HOTKEYS,
     server::MODULES,
     search::SECTION,
+    feeds::SECTION,
     commands::STATS,
     commands::ERRORS,
     commands::LATENCIES,
@@ -241,6 +243,7 @@ mod tests {
             "hotkeys",
             "modules",
             "search",
+            "feeds",
             "errorstats",
             "cluster",
             "keyspace",

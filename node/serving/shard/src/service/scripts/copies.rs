@@ -277,6 +277,7 @@ impl<F: Frontend> Service<F> {
             let budget_bytes = self.accountant.script_memory_limit();
             let copy_host = host.map(|it| Rc::clone(it) as Rc<dyn CopyHost>);
             let engine = self.engine.metadata();
+            scratch.adopt_feeds(engine.feeds());
             scratch.begin(engine.settings(), stamp, &job.keys, budget_bytes, copy_host);
             drop(engine);
             let (mut replies, mut result) = (Vec::new(), Ok(()));

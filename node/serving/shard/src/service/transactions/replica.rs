@@ -14,7 +14,7 @@ use quoris_engine::transactions::{
 };
 use quoris_engine::{Args, Command, Engine, ReadParams, Run, Slot};
 use quoris_resp::Writer;
-use quoris_shard_api::{Admission, CommandInfo, Frontend, KeyCheck, Leadership as _};
+use quoris_shard_api::{Admission, CommandInfo, FeedBacklog, Frontend, KeyCheck, Leadership as _};
 use quoris_transactions::TransactionId;
 use quoris_transactions::locks::{LockSet, LockedKey, Mode, Target};
 use quoris_transactions::participant::{
@@ -113,6 +113,13 @@ impl<F: Frontend> Replica for Service<F> {
         reserved_bytes: u64,
         is_overdue: bool,
     ) -> Checked<Option<u64>> {
+        match self.feed_backlog_for(&part.commands) {
+            Some(backlog) if backlog.is_blocked || is_overdue => {
+                return Err(rejection(&backlog.error));
+            }
+            Some(_) => return Ok(None),
+            None => {}
+        }
         let PartEstimate { mut total, reply_bytes, is_denyoom, derives_values, may_retain_memory } =
             self.estimate_part(&part.commands);
         let is_denyoom = is_denyoom && !part.is_exempt || part.growth_bytes > 0 && !part.allows_oom;
@@ -220,6 +227,19 @@ impl<F: Frontend> Service<F> {
         let replies = replies.ok_or(reply(Status::TooLarge))?;
         self.accountant.note_allocation(replies.len());
         Ok(replies.into())
+    }
+
+    fn feed_backlog_for(&self, commands: &[u8]) -> Option<FeedBacklog> {
+        let (engine, mut backlog) = (self.engine.metadata(), None);
+        if engine.feeds().has_full_outbox() {
+            CommandList::for_each(commands, |PartCommand { db, args, .. }| {
+                let command = engine.resolve(&args).filter(|_| backlog.is_none());
+                if let Some(command) = command {
+                    backlog = self.shard.feeds.backlog_for(db, command, &args);
+                }
+            });
+        }
+        backlog
     }
 
     fn estimate_part(&self, commands: &[u8]) -> PartEstimate {
@@ -352,6 +372,7 @@ impl<F: Frontend> Service<F> {
             || pending.has_in_doubt()
             || !self.engine.is_committed()
             || self.eviction.is_evicting()
+            || self.shard.feeds.is_writing_stream()
     }
 
     /// Returns `None` if the replies exceed a limit.

@@ -3,7 +3,7 @@
 //! ```text
 //! "REDIS0010"
 //! 0xFA name value        metadata: hash seed, time and seed of the last entry, settings, scripts,
-//!                        sessions, transactions, colocation rules
+//!                        sessions, transactions, feeds, colocation rules
 //! 0xF5 source            a function library
 //! 0xFE number            selects the database
 //! 0xFB count count       database size hint: all keys, and keys with a TTL

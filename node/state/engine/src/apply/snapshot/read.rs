@@ -12,6 +12,7 @@ use super::{
 use crate::apply::engine::{Engine, Seeds, Stamp};
 use crate::apply::sessions::{self, SessionTable};
 use crate::apply::transactions::{self, TransactionTable};
+use crate::command::feeds::{self, FeedTable};
 use crate::command::propagation::ReplicationStream;
 use crate::command::scripting::Scripting;
 use crate::keyspace::migration::{SlotState, SlotStates};
@@ -80,6 +81,7 @@ struct Metadata {
     replication_stream: Option<ReplicationStream>,
     sessions: SessionTable,
     transactions: TransactionTable,
+    feeds: FeedTable,
     /// Auxiliary fields about scripts, which are decoded on the engine's thread.
     scripts: Vec<(String, Vec<u8>)>,
     libraries: Vec<Vec<u8>>,
@@ -166,6 +168,7 @@ impl Loader {
             self.metadata.replication_stream = None;
             self.metadata.sessions = SessionTable::default();
             self.metadata.transactions = TransactionTable::default();
+            self.metadata.feeds = FeedTable::default();
         }
         let keys = match self.keys {
             Some(keys) => keys,
@@ -414,6 +417,9 @@ impl Metadata {
             _ if name.starts_with(transactions::SNAPSHOT_FIELD) => {
                 self.transactions.load(name, &value).ok_or(CORRUPT)?;
             }
+            _ if name.starts_with(feeds::SNAPSHOT_FIELD) => {
+                self.feeds.load(name, &value).ok_or(CORRUPT)?;
+            }
             SLOTS => self.slots = SlotStates::from_text(text()?).ok_or(CORRUPT)?,
             COLOCATION => self.placement = Placement::from_text(text()?).ok_or(CORRUPT)?,
             _ => match name.strip_prefix(SETTING_PREFIX) {
@@ -465,6 +471,7 @@ impl Metadata {
         engine.replication_stream = self.replication_stream;
         engine.sessions = self.sessions;
         engine.transactions = self.transactions;
+        engine.feeds = self.feeds;
         engine.scripting = scripting;
         Ok(engine)
     }

@@ -393,6 +393,7 @@ impl Engine {
         }
         self.sessions.save(|value| auxiliary(&[sessions::SNAPSHOT_FIELD], value));
         self.transactions.save(|name, value| auxiliary(&[name], value));
+        self.feeds.save(|name, value| auxiliary(&[name], value));
         self.scripting.save(&mut |name, value| auxiliary(&[name], value));
         for (name, value) in self.settings.snapshot_fields() {
             auxiliary(&[SETTING_PREFIX, name], value.as_bytes());

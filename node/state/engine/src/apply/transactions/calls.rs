@@ -120,6 +120,7 @@ impl Scratch {
                 }
                 _ => {
                     let budget_bytes = limits.grown_bytes.saturating_sub(clones.grown_bytes);
+                    self.adopt_feeds(source.feeds());
                     self.begin(source.settings(), stamp, &inputs, budget_bytes, None);
                     let entry = self.entry.as_mut().expect("the keys have been loaded");
                     entry.has_script_written = call.in_script;

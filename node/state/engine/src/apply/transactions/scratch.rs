@@ -15,6 +15,7 @@ use crate::apply::speculation::SpeculativeEntry;
 use crate::command::context::ReadCx;
 use crate::command::copies::{Copies, LocalKeys};
 use crate::command::effects::{Effect, Interests};
+use crate::command::feeds::FeedTable;
 use crate::command::scripting::{Caller, ScriptCache, ScriptHost, Sha};
 use crate::command::spec::{Flags, Group, ScriptRole};
 use crate::command::{Args, Command, Run};
@@ -65,6 +66,7 @@ impl LocalKeys for ScratchKeys<'_> {
             let cx = ReadCx { in_script: true, ..self.engine.read_cx(self.params(seed)) };
             return cx.run((command, handler), args, reply);
         }
+        self.engine.feeds.check_write(self.db, command, &args)?;
         // A copy that a shard returns has no other limit.
         if command.spec.flags.has(Flags::INTERNAL) && command.spec.group == Group::Generic {
             let left = self.entry.script_bytes_left.checked_sub(args.get(2).len());
@@ -104,6 +106,11 @@ impl Scratch {
 
     pub fn hash_seed(&self) -> [u8; 16] {
         self.engine.borrow().keyspace.hasher().seed()
+    }
+
+    /// Makes the following commands respect the streams of `source`'s feeds.
+    pub fn adopt_feeds(&mut self, source: &FeedTable) {
+        self.engine.get_mut().feeds = source.without_state();
     }
 
     /// Loads the keys. Remote and undeclared ones need a `host`. Commands without keys get the time of

@@ -148,6 +148,17 @@ impl Permissions {
         })
     }
 
+    /// Whether one selector allows a request, and grants `access` to a key that it does not declare.
+    pub fn allows_key(
+        &self,
+        command: (u16, &Command),
+        args: &Args<'_>,
+        key: &[u8],
+        access: KeyAccess,
+    ) -> bool {
+        self.selectors().any(|it| it.allows_access(key, access) && it.check(command, args).is_ok())
+    }
+
     /// Whether a client may stay subscribed to a channel, or to a pattern.
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))

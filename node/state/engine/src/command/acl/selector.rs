@@ -228,6 +228,10 @@ impl Selector {
         self.keys.iter().any(|rule| rule.access.includes(access) && rule.pattern.matches(key))
     }
 
+    pub(super) fn allows_access(&self, key: &[u8], access: KeyAccess) -> bool {
+        self.all_keys || self.allows_key(key, Access::required_by(access))
+    }
+
     /// Whether it grants `access` to all keys that start with `prefix`.
     pub(super) fn allows_prefix(&self, prefix: &[u8], access: KeyAccess) -> bool {
         let access = Access::required_by(access);

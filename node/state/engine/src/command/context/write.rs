@@ -2,11 +2,14 @@
 //!
 //! The *stamp* is the time, random seed and engine version that the leader chose for the entry.
 
+use alloc::vec::Vec;
 use core::ops::Range;
 
 use quoris_resp::Writer;
+use quoris_types::feed::Event;
 
 use crate::command::effects::{Effect, Effects, EventClass, Interests, Subkeys};
+use crate::command::feeds::{self, FeedTable};
 use crate::command::metering::UNMETERED_ARGS_MAX;
 use crate::command::propagation;
 use crate::command::scripting::Scripting;
@@ -29,6 +32,7 @@ pub struct WriteCx<'e> {
     pub(crate) keyspace: &'e mut Keyspace,
     pub(crate) settings: &'e mut Settings,
     pub(crate) scripting: &'e mut Scripting,
+    pub(crate) feeds: &'e mut FeedTable,
     pub(crate) table: &'e CommandTable,
     pub(crate) meter: &'e Meter,
     pub(crate) db: u16,
@@ -109,6 +113,7 @@ impl WriteCx<'_> {
             keyspace: self.keyspace,
             settings: self.settings,
             scripting: self.scripting,
+            feeds: self.feeds,
             table: self.table,
             meter: self.meter,
             db,
@@ -375,6 +380,12 @@ impl WriteCx<'_> {
         self.keyspace.slots().serves(self.keyspace.slot_of(self.db, key))
     }
 
+    /// Whether the leader may remove a key, or some of its elements, on its own.
+    pub(crate) fn may_reclaim(&self, key: &Key<'_>) -> bool {
+        self.serves(key)
+            && !self.feeds.defers_removal(self.keyspace.placement(), self.db, key.bytes)
+    }
+
     /// Rejects a command that moves keys between two databases if that could change their shard.
     pub(crate) fn check_same_slots(&self, first: u16, second: u16) -> Result {
         let is_allowed = !self.settings.multi_shard
@@ -383,21 +394,36 @@ impl WriteCx<'_> {
         if is_allowed { Ok(()) } else { Err(crate::error::CROSS_RULE) }
     }
 
-    /// Removes all keys of a database. The caller must have validated `db`.
+    /// Removes all keys of a database, except the streams of feeds. The caller must have validated
+    /// `db`.
     pub fn flush(&mut self, db: u16) {
+        let mut streams = Vec::new();
+        for (feed, _) in self.feeds.iter().filter(|(feed, _)| feed.db == db) {
+            let key = self.keyspace.key(&feed.stream);
+            if self.keyspace.slots().serves(self.keyspace.slot_of(db, &key)) {
+                streams.extend(self.keyspace.remove(db, &key).map(|entry| (key, entry)));
+            }
+        }
         self.effects.changes += self.keyspace.database(db).len() as u64;
         self.keyspace.clear(db);
+        for (key, entry) in streams {
+            self.keyspace.insert(db, &key, entry);
+            // A Redis replica has removed it.
+            self.effects.switch_replication(None);
+        }
     }
 
     /// Emits [`Effect::Flushed`] for one database, or for all.
     pub fn record_flush(&mut self, db: Option<u16>) {
         self.effects.changes += 1;
         self.effects.list.push(Effect::Flushed { db });
+        self.note_feed_flush(db);
     }
 
     /// Deletes a key. Returns false if it was missing or expired.
     pub fn remove(&mut self, key: &Key<'_>) -> bool {
         self.delete_if_expired(key);
+        self.before_removal(key);
         self.keyspace.delete(self.db, key)
     }
 
@@ -410,6 +436,7 @@ impl WriteCx<'_> {
     /// Moves a key, which must exist, to `to` in database `db`. It keeps its TTL, its string encoding
     /// and its protection from eviction. Returns the same as [`WriteCx::put_as_new`].
     pub fn rename(&mut self, from: &Key<'_>, db: u16, to: &Key<'_>) -> Option<&'static str> {
+        self.before_removal(from);
         let entry = self.keyspace.remove(self.db, from).expect("the key exists");
         let expiry = entry.expire_at_ms().map_or(Expiry::Clear, Expiry::At);
         let (is_raw, is_blessed) = (entry.is_raw(), entry.is_blessed());
@@ -433,6 +460,7 @@ impl WriteCx<'_> {
 
     /// Removes a key whose collection has become empty.
     pub fn remove_emptied(&mut self, key: &Key<'_>) {
+        self.before_removal(key);
         let existed = self.keyspace.delete(self.db, key);
         assert!(existed, "an emptied key exists");
         self.notify(EventClass::Generic, "del", key);
@@ -454,13 +482,28 @@ impl WriteCx<'_> {
     /// and change, after the change.
     #[inline]
     pub fn record_change(&mut self, key: &Key<'_>, class: EventClass, event: &'static str) {
-        self.record_change_without_event(key);
+        self.count_change(key);
+        if self.feeds.is_recording() {
+            match class {
+                EventClass::Expired => self.note_feed_removal(key, Event::Expired),
+                EventClass::Evicted => self.note_feed_removal(key, Event::Evicted),
+                _ => self.note_feed_change(key),
+            }
+        }
         self.notify(class, event, key);
     }
 
     /// Like [`WriteCx::record_change`], for a type that has no keyspace notifications.
     #[inline]
     pub fn record_change_without_event(&mut self, key: &Key<'_>) {
+        self.count_change(key);
+        if self.feeds.is_recording() {
+            self.note_feed_change(key);
+        }
+    }
+
+    #[inline]
+    fn count_change(&mut self, key: &Key<'_>) {
         self.effects.changes += 1;
         if self.interests.touched {
             self.effects.list.push(Effect::Touched { db: self.db, key: key.bytes.to_vec() });
@@ -474,6 +517,19 @@ impl WriteCx<'_> {
     /// Returns the command's error.
     #[inline]
     pub(crate) fn run(
+        &mut self,
+        command: &'static Command,
+        args: Args<'_>,
+        reply: &mut Writer<'_>,
+    ) -> Result {
+        if self.feeds.is_recording() {
+            return feeds::run(self, command, args, reply);
+        }
+        self.run_handler(command, args, reply)
+    }
+
+    #[inline]
+    pub(crate) fn run_handler(
         &mut self,
         command: &'static Command,
         args: Args<'_>,
@@ -530,6 +586,7 @@ impl WriteCx<'_> {
     #[inline]
     fn store(&mut self, key: &Key<'_>, content: Content<'_>, expiry: Expiry) {
         let clock = self.clock();
+        self.before_overwrite(key);
         match self.keyspace.upsert(self.db, key, content, expiry, self.now_ms, clock) {
             PriorState::Live => {}
             PriorState::Missing => self.notify(EventClass::New, "new", key),
@@ -553,6 +610,7 @@ impl WriteCx<'_> {
         let found = self.keyspace.database(self.db).get(key);
         let expired = found.is_some_and(|entry| !self.is_live(entry));
         if expired {
+            self.before_removal(key);
             self.keyspace.delete(self.db, key);
             self.effects.expired += 1;
             self.record_change(key, EventClass::Expired, "expired");

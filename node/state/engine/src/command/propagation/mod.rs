@@ -222,6 +222,13 @@ impl WriteCx<'_> {
         self.effects.replication.propagate(self.db, args);
     }
 
+    /// Appends the commands that recreate a key, if there is a replication stream.
+    pub(crate) fn propagate_value(&mut self, key: &Key<'_>) {
+        if self.effects.replication.is_enabled() {
+            values::propagate_key(self, key);
+        }
+    }
+
     /// Schedules the TTL of a hash field for propagation after the transaction.
     fn defer_field_ttl(&mut self, db: u16, key: &[u8], field: &[u8]) {
         if self.effects.replication.try_reserve([key, field].into_iter()) {

@@ -83,7 +83,7 @@ fn del(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 fn delete_expired(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (mut removed, mut keys) = (0, Keys::all(args));
     while let Some((_, key)) = keys.next(cx) {
-        if !cx.serves(&key) {
+        if !cx.may_reclaim(&key) {
             continue;
         }
         let key_expired = cx.delete_if_expired(&key);
@@ -107,7 +107,7 @@ fn evict_keys(
         if volatile_only && cx.entry(&key).is_some_and(|entry| entry.expire_at_ms().is_none()) {
             continue;
         }
-        if cx.serves(&key) && !cx.is_blessed(&key) && cx.remove(&key) {
+        if cx.may_reclaim(&key) && !cx.is_blessed(&key) && cx.remove(&key) {
             cx.record_change(&key, EventClass::Evicted, "evicted");
             removed += 1;
         }

@@ -37,7 +37,8 @@ fn delete_migrated(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>)
     let (mut removed, mut buffer) = (0, Vec::new());
     for index in (1..args.len() - 1).step_by(2) {
         let key = cx.key(&args, index);
-        let Some(entry) = cx.entry(&key).filter(|_| cx.serves(&key)) else { continue };
+        let is_removable = cx.serves(&key) && !cx.feeds.is_stream(cx.db, key.bytes);
+        let Some(entry) = cx.entry(&key).filter(|_| is_removable) else { continue };
         let digest = format!("{:032x}", entry_digest(cx.db(), entry, &mut buffer));
         if digest.as_bytes() == &args[index + 1] && cx.remove(&key) {
             cx.record_change(&key, EventClass::Generic, "del");

@@ -70,6 +70,8 @@ const INVALID_FIRST_DB: CommandError = CommandError::fixed("ERR invalid first DB
 const SWAP_DURING_MIGRATION: CommandError = CommandError::fixed(
     "ERR databases cannot be swapped while slots are migrating to or from this shard",
 );
+const SWAP_WITH_FEED: CommandError =
+    CommandError::fixed("ERR a database that has a feed cannot be swapped; drop the feed first");
 const INVALID_SECOND_DB: CommandError = CommandError::fixed("ERR invalid second DB index");
 
 /// Rejects a flush while any slot is sealed, that is, frozen for the handover at the end of its
@@ -108,7 +110,7 @@ fn flush_slot(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         let keys = cx.keyspace.database(db).slot_entries(slot).map(|entry| entry.key().to_vec());
         for bytes in keys.collect::<Vec<_>>() {
             let key = cx.keyspace.key(&bytes);
-            if cx.remove(&key) {
+            if !cx.feeds.is_stream(db, key.bytes) && cx.remove(&key) {
                 cx.record_change(&key, EventClass::Generic, "del");
             }
         }
@@ -129,6 +131,9 @@ fn swapdb(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if first != second {
         if cx.keyspace_mut().is_any_migrating() {
             return Err(SWAP_DURING_MIGRATION);
+        }
+        if cx.feeds.iter().any(|(feed, _)| [first, second].contains(&feed.db)) {
+            return Err(SWAP_WITH_FEED);
         }
         cx.keyspace_mut().swap(first, second);
         cx.record_flush(Some(first));

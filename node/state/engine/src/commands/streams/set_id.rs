@@ -6,7 +6,7 @@ use super::codec;
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
-use crate::command::{Args, Command, Propagation, Run};
+use crate::command::{Args, Command, Propagation, Run, feeds};
 use crate::error::{CommandError, NO_SUCH_KEY, Result, SYNTAX};
 use crate::types::Stream;
 use crate::types::stream::StreamId;
@@ -85,6 +85,9 @@ impl Options {
 fn xsetid(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let options = Options::parse(&args)?;
     let key = cx.key(&args, 1);
+    if cx.feeds.is_stream(cx.db, key.bytes) {
+        return Err(feeds::PROTECTED);
+    }
     let stream = cx.get_mut::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
     options.check_against_stream(stream)?;
     stream.set_last_id(options.id);

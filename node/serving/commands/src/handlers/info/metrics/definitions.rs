@@ -235,6 +235,11 @@ computed_metrics! {
         kind: Kind::Histogram,
         help: "Time that requests spend in the stages forward, wait, replicate, sync and apply",
     };
+    FEED_OUTBOX: gauge("quoris_feed_outbox_items", "Records of a feed that the shard has yet to deliver; reported by its leader");
+    FEED_BLOCKED: gauge("quoris_feed_blocked", "1 if the stream of a feed refuses the shard's records; reported by its leader");
+    FEED_STREAM: gauge("quoris_feed_stream_bytes", "Memory of a feed's stream; 0 on the leaders of other shards");
+    FEED_STREAM_MAX: gauge("quoris_feed_stream_bytes_max", "Limit on the memory of a feed's stream");
+    FEED_DROPPED: counter("quoris_feed_dropped_records", "Records that a full feed has dropped on this shard");
     ERRORS: counter("redis_errors", "Error replies by code");
     BACKGROUND_TASK_TIME: counter(
         "quoris_background_task_seconds",

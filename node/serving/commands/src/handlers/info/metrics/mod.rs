@@ -16,8 +16,9 @@ use quoris_types::latency::{Histogram, Stage};
 
 use self::definitions::{
     BACKGROUND_STEP_MAX, BACKGROUND_TASK_TIME, CALLS, CERTIFICATE_EXPIRY, CLUSTER_FIELDS,
-    COMMAND_DURATION, DB_EXPIRING, DB_KEYS, ERRORS, FAILED, FIELDS, FOLLOWER_LAG, FOLLOWER_UP,
-    HAS_LEADER, INSTANCE, IS_LEADER, LATENCIES, REJECTED, REQUEST_DURATION, STAGE_DURATION, UP,
+    COMMAND_DURATION, DB_EXPIRING, DB_KEYS, ERRORS, FAILED, FEED_BLOCKED, FEED_DROPPED,
+    FEED_OUTBOX, FEED_STREAM, FEED_STREAM_MAX, FIELDS, FOLLOWER_LAG, FOLLOWER_UP, HAS_LEADER,
+    INSTANCE, IS_LEADER, LATENCIES, REJECTED, REQUEST_DURATION, STAGE_DURATION, UP,
 };
 pub use self::definitions::{Kind, Metric, all};
 use super::context::InfoContext;
@@ -128,6 +129,18 @@ pub(crate) fn samples(server: &Server) -> Vec<Sample> {
             add(&LATENCIES, &label, value);
         }
     });
+    for status in server.shard.feeds().statuses().iter().filter(|_| cx.is_leader) {
+        let values = [
+            (&FEED_OUTBOX, status.outbox_items as u64),
+            (&FEED_BLOCKED, status.is_blocked.into()),
+            (&FEED_STREAM, status.stream_bytes),
+            (&FEED_STREAM_MAX, status.feed.stream_bytes_max),
+            (&FEED_DROPPED, status.dropped_records),
+        ];
+        for (metric, value) in values {
+            add(metric, &[("feed", &status.feed.name)], Value::Number(value as f64));
+        }
+    }
     let latencies = server.latencies();
     add(&REQUEST_DURATION, &[], duration_histogram(&latencies[Stage::Request], REQUEST_STEPS));
     for stage in Stage::PARTS {
