@@ -42,6 +42,10 @@ pub(crate) trait Clients {
     /// Handles the effects of an entry that was applied from its payload.
     fn on_entry_applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp);
 
+    /// Reports the time of an entry that this node has proposed outside a batch, such as a part of a
+    /// transaction across shards.
+    fn record_apply_time(&self, duration: Duration);
+
     /// The whole state was replaced by a snapshot.
     fn on_state_replaced(&self);
 

@@ -1,12 +1,14 @@
 //! Answers committed batches and carries out the effects of all entries.
 
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use quoris_consensus::Outcome;
 use quoris_engine::effects::{Effect, Effects};
 use quoris_engine::{Interests, SlotSet, Stamp};
 use quoris_shard_api::{BatchTrace, Client as _, ClientEvent, Frontend, ShardEvent, Writes as _};
 use quoris_transactions::locks::{Access, LockSet, Mode, Owner, Target};
+use quoris_types::latency::Stage;
 use quoris_types::{LogIndex, LogPosition};
 
 use super::batch::Remainder;
@@ -69,6 +71,10 @@ impl<F: Frontend> Clients for Service<F> {
     fn on_entry_applied(&self, effects: Effects, tag: Option<u64>, stamp: Stamp) {
         self.handle_effects(effects, (tag, stamp), 0);
         self.frontend().on_event(ShardEvent::ProposalSettled);
+    }
+
+    fn record_apply_time(&self, duration: Duration) {
+        self.frontend().record_latency(Stage::Apply, duration);
     }
 
     fn on_state_replaced(&self) {

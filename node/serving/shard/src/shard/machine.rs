@@ -23,6 +23,7 @@ use quoris_resp::split_reply;
 use quoris_shard_api::{MemoryGuard, MemoryShortage};
 use quoris_topology::recovery::PoisonCommand;
 use quoris_types::{LogPosition, Term};
+use tokio::time::Instant;
 
 use super::Shard;
 use crate::budget::BackgroundTask;
@@ -174,6 +175,7 @@ impl StateMachine for ShardMachine {
             stamp.now_ms < self.started_ms || shard.loading.is_replayed(Some(entry.position));
         let guard = is_replayed.then(|| shard.host.get().memory_guard()).flatten();
         let mut shortage = None;
+        let started_at = entry.tag.map(|_| Instant::now());
         let mut result = Ok(0);
         let mut effects = shard.expiry.apply_entry(entry.tag, || {
             let mut engine = shard.engine.borrow_mut();
@@ -196,6 +198,9 @@ impl StateMachine for ShardMachine {
             }
             effects
         });
+        if let Some(started_at) = started_at.filter(|_| effects.changes > 0) {
+            shard.clients.get().record_apply_time(started_at.elapsed());
+        }
         if let Some((shortage, offset)) = shortage {
             let progress = &shard.loading.progress;
             let loaded_bytes = progress.read_bytes() + self.replayed_bytes + offset;
