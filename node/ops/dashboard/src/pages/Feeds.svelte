@@ -64,4 +64,5 @@
 
 <style>
   td { white-space: nowrap; }
+  .muted { white-space: normal; }
 </style>
