@@ -124,6 +124,7 @@ fn pipeline_across_shards_is_one_request() {
     let pipeline: Vec<_> = (0..100).map(|key| format!("SET key{key} 1")).collect();
     assert_latency_matches_client(node, node.standalone_address(), &pipeline.join("; "));
     assert_latency_matches_client(node, node.standalone_address(), "MSET a 1 b 2 c 3");
+    assert!(histogram(node.address(), Stage::Apply).count() >= REQUESTS as u64);
 
     let mut client = Client::connect(node.standalone_address());
     wait::until("a sample has the latency", || {
@@ -134,6 +135,21 @@ fn pipeline_across_shards_is_one_request() {
         let is_slow = |name| sample[name].as_u64() >= Some(DELAY.as_nanos() as u64);
         ["latency_p50_ns", "forward_p99_ns", "sync_p99_ns"].into_iter().all(is_slow).then_some(())
     });
+}
+
+#[test]
+fn percentiles_of_a_search_command_cover_its_whole_time() {
+    let cluster = start_with_slow_disks(1, 1, 0);
+    let node = &cluster.nodes[0];
+    assert_eq!(query_text(node.address(), "FT.CREATE index SCHEMA title TEXT"), "OK");
+    let microseconds = |section: &str, name: &str| -> f64 {
+        let text = query_text(node.address(), &format!("INFO {section}"));
+        let line = text.lines().find(|line| line.contains("ft.create:")).expect("it is listed");
+        let value = line.split([':', ',']).find_map(|pair| pair.strip_prefix(name));
+        value.and_then(|it| it.parse().ok()).expect("the line has the number")
+    };
+    assert!(microseconds("latencystats", "p99=") >= DELAY.as_micros() as f64);
+    assert!(microseconds("commandstats", "usec=") >= DELAY.as_micros() as f64);
 }
 
 #[test]
@@ -205,4 +221,21 @@ fn top_sums_prefixes_in_all_databases_and_does_not_count_its_scan() {
     assert_eq!(report["totals"]["operations"], 0, "{report}");
     assert_eq!(report["totals"]["p99_us"], Value::Null, "{report}");
     assert!(!client.call("INFO commandstats").contains("cmdstat_scan"));
+}
+
+#[test]
+fn top_names_a_missing_permission() {
+    let node = Node::start(&[]);
+    assert_eq!(
+        query_text(node.address(), "ACL SETUSER viewer on >secret ~* +@all -readonly"),
+        "OK"
+    );
+    let address = node.address().to_string();
+    let error = wait::until("the scan is refused", || {
+        let output =
+            cli(&["top", "--json", "--user", "viewer", "-a", "secret", &address]).success();
+        let report: Value = serde_json::from_str(&output).expect("the output is JSON");
+        report["scan_error"].as_str().map(str::to_owned)
+    });
+    assert!(error.contains("readonly"), "{error}");
 }

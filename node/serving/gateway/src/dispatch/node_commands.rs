@@ -85,8 +85,7 @@ impl Runner<'_> {
         // A search reports its whole duration when it has completed.
         let (group, is_async) =
             (entry.command.spec.group, matches!(outcome, Ok(Outcome::Async(_))));
-        let duration =
-            self.time_node_command(entry, &args).filter(|_| !is_async || group != Group::Search);
+        let duration = self.time_node_command(entry, &args, is_async && group == Group::Search);
         self.gateway.after_command(&ExecutedCommand {
             session: self.session,
             entry,
@@ -126,12 +125,21 @@ impl Runner<'_> {
         }
     }
 
-    fn time_node_command(&mut self, entry: &CommandEntry, args: &Args<'_>) -> Option<Duration> {
+    fn time_node_command(
+        &mut self,
+        entry: &CommandEntry,
+        args: &Args<'_>,
+        reports_later: bool,
+    ) -> Option<Duration> {
         // The command may have just named the client.
         if self.session.labels.is_observer()
             && (entry.has_trait(Traits::OBSERVER_POLL) || entry.asks_status(args))
         {
-            return Some(self.timer.after_poll());
+            return Some(self.timer.after_poll()).filter(|_| !reports_later);
+        }
+        if reports_later {
+            self.timer.after_deferral(entry);
+            return None;
         }
         self.timer.after_command(entry)
     }

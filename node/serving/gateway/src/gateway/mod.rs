@@ -363,7 +363,9 @@ impl Gateway {
         has_failed: bool,
     ) {
         let entry = self.registry.find(&args).expect("the command has been dispatched");
-        self.stats.record_calls(entry.command_index, 0, duration);
+        if !(session.labels.is_observer() && entry.has_trait(Traits::OBSERVER_POLL)) {
+            self.stats.complete_deferred_call(entry.command_index, duration);
+        }
         if has_failed {
             self.stats.record_failed(entry.command_index);
         }

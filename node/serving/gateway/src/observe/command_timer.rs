@@ -92,6 +92,13 @@ impl<'a> CommandTimer<'a> {
         self.last_read_at.saturating_duration_since(started_at)
     }
 
+    /// Replaces [`Self::after_command`] for a command that reports its latency when it completes.
+    pub(crate) fn after_deferral(&mut self, entry: &CommandInfo) {
+        self.flush();
+        self.stats.count_deferred_call(entry.command_index);
+        self.after_retry(entry);
+    }
+
     /// Call before an item of a batch runs.
     #[inline]
     pub(crate) fn before_item(&mut self, kind: ItemKind, entry: &CommandInfo) {

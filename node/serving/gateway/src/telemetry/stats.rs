@@ -125,6 +125,20 @@ impl Stats {
         self.commands_processed.set(self.commands_processed.get() + calls);
     }
 
+    /// Counts a call whose time [`Stats::complete_deferred_call`] adds.
+    pub(crate) fn count_deferred_call(&self, command_index: u16) {
+        self.commands.borrow_mut()[command_index as usize].calls += 1;
+        self.commands_processed.update(|count| count + 1);
+    }
+
+    pub(crate) fn complete_deferred_call(&self, command_index: u16, elapsed: Duration) {
+        let stats = &mut self.commands.borrow_mut()[command_index as usize];
+        stats.total_nanos += elapsed.as_nanos() as u64;
+        if self.tracks_latency.get() {
+            stats.latency.get_or_insert_default().record_duration(elapsed);
+        }
+    }
+
     #[inline]
     pub(crate) fn record_latency(&self, stage: Stage, duration: Duration) {
         if self.tracks_latency.get() {
