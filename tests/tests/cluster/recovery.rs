@@ -192,6 +192,33 @@ fn point_in_time_recovery_follows_added_and_removed_shards() {
 }
 
 #[test]
+fn point_in_time_recovery_has_the_feeds_of_that_time() {
+    let backup_dir = BackupDir::new();
+    let cluster = Cluster::from_nodes(1, vec![backup_dir.archiving_node()]);
+    let node = &cluster.nodes[0];
+    assert_eq!(query_text(node.address(), "FEED.CREATE earlier first"), "OK");
+    backup_dir.backup("backup", node);
+    for command in ["FEED.CREATE later second", "FEED.DROP earlier"] {
+        assert_eq!(query_text(node.address(), command), "OK");
+    }
+    let archive = PathBuf::from(backup_dir.path("archive"));
+    wait::until("the definitions are archived", || {
+        let has_version = |file: &PathBuf| {
+            let bytes = fs::read(file).unwrap_or_default();
+            bytes.windows(8).any(|text| text == b"feeds 3 ")
+        };
+        let shards = fs::read_dir(&archive).ok()?.flatten().map(|entry| entry.path());
+        let mut files = shards.filter(|path| path.is_dir()).flat_map(|shard| segments(&shard));
+        files.any(|file| has_version(&file)).then_some(())
+    });
+    let (until, target) = (point_in_time(&cluster), Node::start(&[]));
+    wait_until_archived(node);
+    backup_dir.restore("backup", &target, Some(until), &[]).success();
+    let list = |node: &Node| call(std::slice::from_ref(node), 0, &["FEED.LIST"]);
+    assert_eq!(list(&target), list(node));
+}
+
+#[test]
 fn archiving_cluster_refuses_nodes_without_an_archive() {
     let backup_dir = BackupDir::new();
     let nodes = [backup_dir.archiving_node(), Node::start(&[])];

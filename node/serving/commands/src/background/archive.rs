@@ -63,8 +63,9 @@ async fn log_config(server: &Server) {
     let (group, mut changes) = (server.shard.group(), server.gateway.cluster.view.changes());
     let mut last_logged = None;
     loop {
-        let indexes_version = server.gateway.cluster.view.topology().indexes().version();
-        let versions = (server.gateway.acl.version(), indexes_version);
+        let topology = server.gateway.cluster.view.topology();
+        let versions =
+            [server.gateway.acl.version(), topology.indexes().version(), topology.feeds().version];
         let current = Some((group.term(), versions, server.changed_settings()));
         if group.is_leader() && server.shard.can_serve() && current != last_logged {
             let text = server.cluster_config();
@@ -155,7 +156,7 @@ impl Server {
         own.map(|it| SkippedCommand { index: it.index, term: it.term, offset: it.offset }).collect()
     }
 
-    /// The users, settings and index definitions that a backup includes, as lines:
+    /// The users, settings, indexes and feeds that a backup includes, as lines:
     ///
     /// ```text
     /// version <version of the user record>
@@ -164,6 +165,7 @@ impl Server {
     /// user <name> <rules>
     /// indexes <version, if it is not 0> <records as JSON>
     /// dictionaries <the same version> <dictionaries as JSON, if there are any>
+    /// feeds <version, if it is not 0> <definitions as JSON>
     /// ```
     pub(crate) fn cluster_config(&self) -> Vec<u8> {
         let header = format!("version {}\n{}", self.gateway.acl.version(), self.changed_settings());
