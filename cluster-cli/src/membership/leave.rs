@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quoris_diagnostics::feeds::feed_states;
 use quoris_types::ReplyCode;
 use tokio::time::{Instant, sleep};
 
@@ -45,6 +46,20 @@ pub async fn require_writable_quorum(
             )))
         }
         _ => Ok(()),
+    }
+}
+
+/// Refuses to take the replicas from a shard whose feed records cannot be delivered. The cluster
+/// itself only keeps the last one.
+pub async fn require_delivered_records(client: &mut Client, shard: &str) -> CliResult {
+    let mut status = client.cluster_status().await?;
+    status.view.shards.retain(|it| it.id == shard);
+    match feed_states(&status).into_iter().find(|(_, state)| state.blocked_shards > 0) {
+        Some((name, _)) => Err(CliError::unfinished(format!(
+            "the shard has no slots left, but has records for the full feed {name}; consume its \
+             stream, and run this command again"
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -6,8 +6,8 @@ use quoris_types::colocation::Scope;
 
 use super::{
     ChangePlan, DepartingNode, Departures, JoinTarget, colocation_penalty, connect, failure_domain,
-    forget_nodes, invite, print_done, print_removed, require_not_in_other_shard,
-    wait_unless_detached, wait_until_joined,
+    forget_nodes, invite, leave::require_delivered_records, print_done, print_removed,
+    require_not_in_other_shard, wait_unless_detached, wait_until_joined,
 };
 use crate::{
     args::{AddShard, ChangeOptions, RemoveShard},
@@ -280,6 +280,7 @@ pub async fn remove_shard(args: &RemoveShard, connector: &Connector) -> CliResul
     if options.detach {
         return Ok(());
     }
+    require_delivered_records(&mut client, &id).await?;
     forget_nodes(&mut client, &nodes, args.timeout, options).await?;
     let is_new =
         |member: &&Member| member.shard == id && nodes.iter().all(|node| node.id != member.id);

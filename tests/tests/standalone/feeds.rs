@@ -161,6 +161,7 @@ fn full_feed_refuses_writes_until_it_is_consumed() {
     let write = format!("SET k:a {}", "x".repeat(1000));
     let written = (0..1000).take_while(|_| client.call(&write) == "OK").count();
     assert!(client.call(&write).contains("OOM command not allowed while the feed 'all' is full"));
+    assert!(client.call("FEED.RECORD k:a all").contains("is full"));
     assert_eq!(client.call("SET other 1; EXISTS k:a; DEL k:missing"), "OK; 1; 0");
     assert!(run_cli(&cluster, "doctor").stdout.contains("the feed all is full"));
 
@@ -207,12 +208,65 @@ fn eviction_does_not_overfill_an_outbox() {
     wait::until("the feed is full", || {
         client.call("INFO feeds").contains("shards=1").then_some(())
     });
-    // Each batch of writes runs a step of the eviction.
-    for _ in 0..500 {
-        client.call("SET other 1");
-    }
+    // The keys of the feed alone exceed the limit, so no other key can stay.
+    wait::until("memory is full", || client.call("SET other 1").contains("OOM").then_some(()));
     let key_count: u64 = client.call("DBSIZE").parse().expect("it is a number");
     assert!(key_count > 1, "all keys have moved into the outbox");
+}
+
+#[test]
+fn records_of_one_transaction_have_bounded_values() {
+    const CHANGES: u64 = 40_000;
+    let cluster = start(1, 1);
+    let client = &mut connect(&cluster);
+    client.call(&format!("SET a {}", "x".repeat(4096)));
+    client.call("FEED.CREATE all changes VALUES MAXBYTES 1000000000");
+    let changes: Vec<_> = (0..CHANGES).map(|it| format!("EXPIRE a {}", 100_000 + it)).collect();
+    client.call(&format!("MULTI; {}; EXEC", changes.join("; ")));
+    client.wait_for("XLEN changes", &CHANGES.to_string());
+    let bytes: u64 = client.call("MEMORY USAGE changes SAMPLES 0").parse().expect("it is a number");
+    assert!(((32 << 20)..CHANGES * 2048).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn shard_that_resumes_without_its_data_resets_the_feed() {
+    let start_node =
+        |_| Node::start_gateway(&[&ARGUMENTS[..4], &["--persistence", "none"]].concat());
+    let mut cluster = Cluster::bootstrap(2, (0..2).map(start_node).collect());
+    wait_for_gateways(&cluster);
+    let (with_stream, with_key) = (cluster.leader_of("{a}changes"), cluster.leader_of("{b}key"));
+    let client = &mut Client::connect(cluster.nodes[with_stream].standalone_address());
+    assert_eq!(client.call("FEED.CREATE all {a}changes; SET {b}key 1"), "OK; OK");
+    records(client, "{a}changes", 1);
+    cluster.nodes[with_key].kill();
+    cluster.nodes[with_key].restart();
+    assert_eq!(summary(&records(client, "{a}changes", 2)[1]), "reset");
+
+    cluster.nodes[with_stream].kill();
+    cluster.nodes[with_stream].restart();
+    wait_for_gateways(&cluster);
+    let client = &mut Client::connect(cluster.nodes[with_key].standalone_address());
+    assert_eq!(summary(&records(client, "{a}changes", 1)[0]), "reset");
+}
+
+#[test]
+fn shard_with_undelivered_records_is_not_removed() {
+    let mut cluster = start(2, 2);
+    let (kept, leaving) = (cluster.leader_of("{a}changes"), cluster.leader_of("{b}key"));
+    cluster.nodes.swap(0, kept);
+    let leaving = if leaving == 0 { kept } else { leaving };
+    let client = &mut connect(&cluster);
+    client.call("FEED.CREATE all {a}changes VALUES MAXBYTES 65536");
+    let write = format!("SET {{b}}key {}", "x".repeat(1000));
+    assert!((0..1000).any(|_| client.call(&write).contains("is full")));
+    let remove = format!("remove-shard {} --yes", cluster.nodes[leaving].address());
+    let refusal = run_cli(&cluster, &remove).stderr;
+    assert!(refusal.contains("records for the full feed all"), "{refusal}");
+
+    let id = Client::connect(cluster.nodes[leaving].address()).call("CLUSTER MYID");
+    cluster.nodes[leaving].kill();
+    let reply = Client::connect(cluster.nodes[0].address()).call(&format!("CLUSTER FORGET {id}"));
+    assert!(reply.contains("may have feed records"), "{reply}");
 }
 
 #[test]

@@ -276,9 +276,6 @@ impl Eviction {
         };
         self.set_full(is_exhausted && at_maxmemory);
         self.writes.retain_unlocked(&mut keys);
-        let engine = self.engine.metadata();
-        keys.retain(|(db, key)| engine.feeds().has_room_for_removal(engine.placement(), *db, key));
-        drop(engine);
         if keys.is_empty() {
             return false;
         }

@@ -152,12 +152,22 @@ impl ShardFeeds {
     /// Repeats until it is dropped.
     async fn install(&self) {
         loop {
-            let topology = self.cluster.view.topology();
-            let generation = topology.fence().generation.to_string();
-            let feeds = serde_json::to_vec(topology.feeds()).expect("it has no maps");
-            self.commit(&[b"quoris.feeds", generation.as_bytes(), &feeds]).await;
+            self.commit_definitions().await;
             sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    async fn commit_definitions(&self) -> bool {
+        let topology = self.cluster.view.topology();
+        let generation = topology.fence().generation.to_string();
+        let feeds = serde_json::to_vec(topology.feeds()).expect("it has no maps");
+        self.commit(&[b"quoris.feeds", generation.as_bytes(), &feeds]).await
+    }
+
+    /// Adds a `reset` record to every feed. Returns false if that must be repeated.
+    pub(crate) async fn report_loss(&self) -> bool {
+        self.cluster.view.topology().feeds().definitions.is_empty()
+            || self.commit_definitions().await && self.commit(&[b"quoris.feed-reset"]).await
     }
 
     async fn serve(&self) {
@@ -243,7 +253,7 @@ impl ShardFeeds {
     /// Prepares `target` for keys that this shard no longer changes. Returns false if that must be
     /// repeated.
     pub(crate) async fn hand_over(&self, target: ShardId) -> bool {
-        if self.revision() == Revision::default() {
+        if self.engine.metadata().feeds().definitions().definitions.is_empty() {
             return true;
         }
         let handover = self.engine.metadata().feeds().handover(self.source());

@@ -33,18 +33,30 @@ impl ShardFeeds {
 
     async fn deliver(&self, feed: &Feed, delivered: &watch::Sender<u64>) {
         let (mut changes, mut delay) = (self.state.changes.subscribe(), STALL_DELAY_MIN);
+        // A stream's shard that has lost data has a new term, and needs this shard's mark again.
+        let (mut topology, mut informed) = (self.cluster.view.changes(), None);
         loop {
             changes.mark_unchanged();
-            let mark = *delivered.borrow();
-            let Some(batch) = self.next_batch(feed, mark) else {
-                // The sender is in `self`.
-                let _ = changes.changed().await;
+            topology.mark_unchanged();
+            let (mark, owner) = (*delivered.borrow(), self.owner_of(feed.db, &feed.stream));
+            let term = owner.and_then(|id| Some(self.cluster.view.topology().shard(id)?.term));
+            let reminder = || self.empty_batch(feed).filter(|_| informed != Some((owner, term)));
+            let items = self.next_batch(feed, mark);
+            let has_items = items.is_some();
+            let Some(batch) = items.or_else(reminder) else {
+                // The senders outlive `self`.
+                tokio::select! {
+                    _ = changes.changed() => {}
+                    _ = topology.changed() => {}
+                }
                 continue;
             };
             let append = FeedAppend { feed: feed.id, source: self.source(), batch: batch.into() };
-            let owner = self.owner_of(feed.db, &feed.stream);
             let answer = self.call(owner, Action::Append(append)).await;
-            if matches!(answer.status(), Status::Full | Status::WrongType) {
+            if answer.status() == Status::Done {
+                informed = Some((owner, term));
+            }
+            if has_items && matches!(answer.status(), Status::Full | Status::WrongType) {
                 self.state.blocked.borrow_mut().insert(feed.id);
             } else {
                 self.state.blocked.borrow_mut().remove(&feed.id);
@@ -67,6 +79,10 @@ impl ShardFeeds {
         // A stream can exceed its limit by one batch of each shard.
         let bytes_max = BATCH_BYTES.min(feed.stream_bytes_max as usize / 8);
         Some(engine.feeds().get(feed.id)?.1.outbox.batch(mark, bytes_max, is_member)?.0)
+    }
+
+    fn empty_batch(&self, feed: &Feed) -> Option<Vec<u8>> {
+        self.engine.metadata().feeds().get(feed.id)?.1.outbox.empty_batch()
     }
 
     async fn release(&self, feed: &Feed, mut marks: watch::Receiver<u64>) {

@@ -66,6 +66,9 @@ impl Migrations {
                 tracing::warn!("correcting the shard's slots to match the topology");
                 access.proposals.commit(payload.into()).await.then_some(())?;
             }
+            if is_resuming {
+                self.sender.feeds.report_loss().await.then_some(())?;
+            }
         }
         if is_resuming {
             group.finish_resume(term);

@@ -190,7 +190,9 @@ impl Engine {
         let mut victims =
             Victims { is_exhausted: self.evictable_count(policy) == 0, ..Victims::default() };
         let (mut sample, mut selected) = (Vec::new(), BTreeSet::new());
-        let has_blessed = self.databases().any(|(_, database)| database.blessed_len() > 0);
+        let placement = self.keyspace.placement();
+        let has_exempt = self.feeds.may_hold_keys(placement)
+            || self.databases().any(|(_, database)| database.blessed_len() > 0);
         // Beyond half of the keys, most samples would be duplicates.
         let max_keys = self.evictable_count(policy).div_ceil(2);
         while victims.bytes < bytes && victims.keys.len() < max_keys && !work.is_exhausted() {
@@ -200,8 +202,11 @@ impl Engine {
             if sample.is_empty() || work.is_exhausted() && !victims.keys.is_empty() {
                 break;
             }
-            if has_blessed {
-                sample.retain(|(_, entry)| !entry.is_blessed());
+            if has_exempt {
+                sample.retain(|(db, entry)| {
+                    !entry.is_blessed()
+                        && self.feeds.has_room_for_removal(placement, *db, entry.key())
+                });
                 if sample.is_empty() {
                     continue;
                 }
@@ -219,8 +224,8 @@ impl Engine {
                 entry.set_rank(EvictionRank::default());
             }
         }
-        // Sampling may miss the evictable keys if most keys are blessed.
-        victims.is_exhausted |= has_blessed && victims.keys.is_empty();
+        // Sampling may miss the evictable keys if most keys are exempt.
+        victims.is_exhausted |= has_exempt && victims.keys.is_empty();
         victims.keys.sort_by_key(|(db, _)| *db);
         victims
     }

@@ -32,7 +32,7 @@ pub(crate) const EXECUTED: &[u8] = b"quoris.executed";
 
 /// The commands that a leader proposes on its own, and that the next leader proposes again if they
 /// are still needed. The markers of a request count too, because its commands follow them.
-const HOUSEKEEPING: [&[u8]; 17] = [
+const HOUSEKEEPING: [&[u8]; 18] = [
     sessions::REQUEST,
     sessions::SESSION,
     b"select",
@@ -44,6 +44,7 @@ const HOUSEKEEPING: [&[u8]; 17] = [
     b"quoris.feed-append",
     b"quoris.feed-handover",
     b"quoris.feed-release",
+    b"quoris.feed-reset",
     b"quoris.feed-trim",
     b"quoris.feeds",
     b"quoris.libraries",

@@ -12,14 +12,14 @@ use quoris_types::version::FEEDS;
 use crate::command::context::WriteCx;
 use crate::command::effects::EventClass;
 use crate::command::feeds::item::{self, Item};
-use crate::command::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
+use crate::command::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string};
 use crate::command::{Args, Command, Propagation, Run};
 use crate::error::{CommandError, NOT_INTEGER, Result, SLOT_MIGRATING, SYNTAX};
 use crate::keyspace::Key;
 use crate::types::stream::{ReferencePolicy, StreamId, StreamLimits, Threshold, TrimOptions};
 use crate::types::{Element, Stream};
 
-pub(super) const COMMANDS: &[Command] = &[RECORD, INSTALL, HANDOVER, APPEND, RELEASE, TRIM];
+pub(super) const COMMANDS: &[Command] = &[RECORD, INSTALL, RESET, HANDOVER, APPEND, RELEASE, TRIM];
 
 pub const NO_SUCH_FEED: CommandError = CommandError::fixed("ERR no such feed");
 const OUTDATED: CommandError = CommandError::fixed("ERR the shard lacks these feeds");
@@ -44,6 +44,7 @@ const RECORD: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::READ), string("feed")])
     .flags(Flags::NOSCRIPT.or(Flags::FAST))
+    .categories(Categories::DANGEROUS)
     .redis_difference("Not in Redis.")
     .min_engine_version(FEEDS),
     run: Run::Write(Propagation::Skip, record),
@@ -54,6 +55,15 @@ const INSTALL: Command = Command {
     spec: internal_spec("quoris.feeds", "Replaces the definitions of the feeds.")
         .args(&[integer("generation"), string("definitions")]),
     run: Run::Write(Propagation::Skip, install),
+};
+
+/// `QUORIS.FEED-RESET`
+const RESET: Command = Command {
+    spec: internal_spec(
+        "quoris.feed-reset",
+        "Tells the consumers of all feeds that data was lost.",
+    ),
+    run: Run::Write(Propagation::Skip, reset),
 };
 
 /// `QUORIS.FEED-HANDOVER handover`
@@ -129,6 +139,13 @@ fn install(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     Ok(())
 }
 
+fn reset(cx: &mut WriteCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    cx.feeds.report_loss(cx.entry_time_ms);
+    cx.effects.has_changed_feeds = true;
+    reply.ok();
+    Ok(())
+}
+
 fn accept_handover(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     cx.feeds.accept_handover(args.get(1), cx.entry_time_ms).ok_or(OUTDATED)?;
     cx.effects.has_changed_feeds = true;
@@ -180,7 +197,9 @@ fn append(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
             inbox.reported = inbox.dropped;
         }
         let mut records: Vec<&[u8]> = markers.iter().map(|marker| &**marker).collect();
-        let mut mark = inbox.mark(source);
+        // A source skips only what it has delivered. The mark is lower if this shard has lost data.
+        let skipped = item::split_batch(batch).map_or(0, |(first, ..)| first.saturating_sub(1));
+        let mut mark = inbox.mark(source).max(skipped);
         while !batch.is_empty() {
             let (sequence, item);
             (sequence, item, batch) = item::split_batch(batch).ok_or(SYNTAX)?;

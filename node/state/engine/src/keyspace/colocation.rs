@@ -63,6 +63,11 @@ impl Placement {
             || self.relocation.as_ref().is_some_and(moves)
     }
 
+    /// Whether [`Placement::is_blocked`] can be true for some key.
+    pub(crate) fn has_blocked_keys(&self) -> bool {
+        self.colocation.pending.is_some() || self.relocation.is_some()
+    }
+
     /// Whether a rule for `scope` decides the slot of some keys of a database.
     pub(crate) fn may_apply(&self, scope: &Scope, db: u16) -> bool {
         match scope {

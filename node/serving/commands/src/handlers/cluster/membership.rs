@@ -29,6 +29,10 @@ const UNDELIVERED_RECORDS: CommandError = CommandError::fixed(quoris_types::with
     LastMember,
     "ERR the shard has feed records to deliver; consume the stream of each full feed, or drop it"
 ));
+const UNKNOWN_RECORDS: CommandError = CommandError::fixed(
+    "ERR the shard does not answer, and may have feed records to deliver; start its node, or give \
+     it up with `cluster-cli recover`",
+);
 const CANNOT_FORGET_SELF: CommandError =
     CommandError::fixed("ERR I tried hard but I can't forget myself...");
 const RESET_WITH_KEYS: CommandError =
@@ -350,17 +354,18 @@ fn forget(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
     })
 }
 
-/// The last member of a shard takes its outboxes with it. A shard that does not answer is given up.
+/// The last member of a shard would take its outboxes with it.
 async fn await_empty_outboxes(server: &Server, node: NodeId) -> Result {
     let (cluster, topology) = (&server.gateway.cluster, server.gateway.cluster.view.topology());
-    let shard = topology.shards().iter().find(|shard| shard.members == [node]);
+    let shard = topology.shards().iter().find(|it| it.members == [node] && it.is_bootstrapped());
     let Some(shard) = shard.filter(|_| !topology.feeds().definitions.is_empty()) else {
         return Ok(());
     };
     let pending = server.shard.feeds().await_shard(shard.id, 0);
     match cluster.proposer.quorum_deadline().run(pending).await {
+        Ok(0) => Ok(()),
         Ok(1..) => Err(UNDELIVERED_RECORDS),
-        Ok(0) | Err(_) => Ok(()),
+        Err(_) => Err(UNKNOWN_RECORDS),
     }
 }
 

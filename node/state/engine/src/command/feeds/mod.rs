@@ -45,8 +45,8 @@ pub const PROTECTED: CommandError = CommandError::fixed(
 
 /// Commands that only remove data are held back when the outbox is full this many times over.
 const REMOVAL_OVERFILL: usize = 2;
-/// A script that names none of a full feed's keys is not held back. It fails once it has filled the
-/// outbox this many times over.
+/// A script that names none of a full feed's keys is not held back. Its writes to them fail if the
+/// outbox is full this many times over.
 const SCRIPT_OVERFILL: usize = 4;
 
 /// Identifies the definitions that a shard has installed. A disaster recovery raises the generation,
@@ -179,6 +179,11 @@ impl FeedTable {
         self.iter().any(|(feed, state)| holds_writers(feed, state, 1))
     }
 
+    /// Whether [`FeedTable::has_room_for_removal`] can be false for some key.
+    pub(crate) fn may_hold_keys(&self, placement: &Placement) -> bool {
+        self.has_full_outbox() || self.is_recording() && placement.has_blocked_keys()
+    }
+
     /// Whether the leader should propose to expire or evict a key. The keys of a full feed wait, because
     /// their records would take their place in memory.
     pub fn has_room_for_removal(&self, placement: &Placement, db: u16, key: &[u8]) -> bool {
@@ -193,11 +198,14 @@ impl FeedTable {
 
     /// Returns a feed whose outbox is full, and for which the command could make records.
     pub fn full_feed_of(&self, db: u16, command: &Command, args: &Args<'_>) -> Option<&Feed> {
+        // A write that only reads its keys exists in order to record them.
+        let only_records = command.find_key(args, |_, access| access.writes()).is_none();
+        let spec = &command.spec;
         let adds_data =
-            command.spec.flags.has(Flags::DENYOOM) || command.spec.script_role.is_some();
+            only_records || spec.flags.has(Flags::DENYOOM) || spec.script_role.is_some();
         let factor = if adds_data { 1 } else { REMOVAL_OVERFILL };
         find_key(db, command, args, |db, key, writes| {
-            self.overfilled_feed(db, key, factor).filter(|_| writes)
+            self.overfilled_feed(db, key, factor).filter(|_| writes || only_records)
         })
     }
 
@@ -254,16 +262,21 @@ impl FeedTable {
         if (Revision { generation, version: feeds.version }) <= self.revision() {
             return;
         }
+        if generation > self.generation {
+            self.report_loss(now_ms);
+        }
         let ids = self.feeds.definitions.iter().map(|feed| feed.id);
         let mut kept: BTreeMap<_, _> = ids.zip(self.states.drain(..)).collect();
-        if generation > self.generation {
-            for state in kept.values_mut() {
-                state.outbox.push(item::marker(item::RESET, now_ms), now_ms);
-            }
-        }
         let states = feeds.definitions.iter().map(|feed| kept.remove(&feed.id).unwrap_or_default());
         self.states = states.collect();
         (self.generation, self.feeds) = (generation, Arc::new(feeds));
+    }
+
+    /// Adds a `reset` record to every feed, because keys or records may have been lost.
+    pub(crate) fn report_loss(&mut self, now_ms: u64) {
+        for state in &mut self.states {
+            state.outbox.push(item::marker(item::RESET, now_ms), now_ms);
+        }
     }
 
     /// Moves the records of a finished entry into the outboxes.

@@ -86,6 +86,14 @@ impl Outbox {
         Some((batch, last?))
     }
 
+    /// Returns a batch that only raises the mark to the last sequence number, if there has been one.
+    /// All items must have been delivered.
+    pub fn empty_batch(&self) -> Option<Vec<u8>> {
+        let mut batch = Vec::new();
+        item::append_to_batch(self.last_sequence, item::NOTHING, &mut batch);
+        (self.last_sequence > 0).then_some(batch)
+    }
+
     pub(super) fn push(&mut self, item: Box<[u8]>, now_ms: u64) {
         self.last_sequence = (self.last_sequence + 1).max(now_ms << TIME_SHIFT);
         self.restore(self.last_sequence, item);

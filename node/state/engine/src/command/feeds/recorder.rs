@@ -11,7 +11,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use quoris_resp::Writer;
-use quoris_types::feed::Event;
+use quoris_types::feed::{Event, Feed};
 
 use super::item::{self, Field};
 use super::value;
@@ -20,11 +20,17 @@ use crate::command::{Args, Command};
 use crate::error::Result;
 use crate::keyspace::{Entry, Key};
 
+/// Once the records of an entry have this size, the rest have no values. They then grow no faster than
+/// the entry, however often it changes a key.
+const ENTRY_BYTES_WITH_VALUES: usize = 32 << 20;
+
 /// The records of one entry.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
     /// Each with the ID of its feed.
     records: Vec<(u64, Box<[u8]>)>,
+    /// The size of the records.
+    bytes: usize,
     /// The keys that the current command has changed, with their databases.
     changed: Vec<(u16, Vec<u8>)>,
     /// The keys that it has removed.
@@ -47,10 +53,20 @@ impl Recorder {
 
     /// Forgets the records of commands that are undone.
     pub(crate) fn truncate(&mut self, len: usize) {
-        self.records.truncate(len);
+        self.bytes -= self.records.drain(len..).map(|(_, record)| record.len()).sum::<usize>();
+    }
+
+    fn push(&mut self, feed_id: u64, record: Box<[u8]>) {
+        self.bytes += record.len();
+        self.records.push((feed_id, record));
+    }
+
+    fn takes_values(&self) -> bool {
+        self.bytes < ENTRY_BYTES_WITH_VALUES
     }
 
     pub(super) fn take_records(&mut self) -> Vec<(u64, Box<[u8]>)> {
+        self.bytes = 0;
         core::mem::take(&mut self.records)
     }
 }
@@ -74,10 +90,10 @@ pub(crate) fn run(
     for name in changed.drain(..) {
         let (db, key) = (name.0, cx.keyspace.key(&name.1));
         if let Some(entry) = cx.keyspace.database(db).get(&key) {
-            let state = cx.state_for_feeds(db, entry);
-            cx.add_record(db, key.bytes, Event::Set, &state);
+            let state = cx.state_for_feeds(db, entry, &[Event::Set]);
+            cx.add_record(db, key.bytes, Event::Set, &state, None);
         } else if let Some(state) = cx.effects.feeds.removed.remove(&name) {
-            cx.add_record(db, key.bytes, Event::Del, &state);
+            cx.add_record(db, key.bytes, Event::Del, &state, None);
         }
     }
     cx.effects.feeds.changed = changed;
@@ -118,7 +134,8 @@ impl WriteCx<'_> {
             && self.feeds.covering(self.db, key.bytes).next().is_some()
             && let Some(entry) = database.get(key).filter(|it| !only_expired || !self.is_live(it))
         {
-            let state = self.state_for_feeds(self.db, entry);
+            let events = [Event::Del, Event::Expired, Event::Evicted];
+            let state = self.state_for_feeds(self.db, entry, &events);
             self.effects.feeds.removed.insert((self.db, key.bytes.to_vec()), state);
         }
     }
@@ -127,7 +144,7 @@ impl WriteCx<'_> {
     #[cold]
     pub(crate) fn note_feed_removal(&mut self, key: &Key<'_>, event: Event) {
         if let Some(state) = self.effects.feeds.removed.remove(&(self.db, key.bytes.to_vec())) {
-            self.add_record(self.db, key.bytes, event, &state);
+            self.add_record(self.db, key.bytes, event, &state, None);
         }
     }
 
@@ -135,23 +152,26 @@ impl WriteCx<'_> {
     pub(crate) fn note_feed_flush(&mut self, db: Option<u16>) {
         for (feed, _) in self.feeds.iter().filter(|(feed, _)| db.is_none_or(|db| db == feed.db)) {
             let record = item::marker(item::FLUSH, self.entry_time_ms);
-            self.effects.feeds.records.push((feed.id, record));
+            self.effects.feeds.push(feed.id, record);
         }
     }
 
     /// Records the present state of a key for one feed, which must cover it.
     pub(crate) fn record_existing_key(&mut self, feed_id: u64, key: &Key<'_>) -> bool {
         let Some(entry) = self.entry(key) else { return false };
-        let (state, first) = (self.state_for_feeds(self.db, entry), self.effects.feeds.len());
-        self.add_record(self.db, key.bytes, Event::Set, &state);
-        let records = &mut self.effects.feeds.records;
-        let added = records.split_off(first);
-        records.extend(added.into_iter().filter(|(id, _)| *id == feed_id));
-        records.len() > first
+        let state = self.state_for_feeds(self.db, entry, &[Event::Set]);
+        let count = self.effects.feeds.len();
+        self.add_record(self.db, key.bytes, Event::Set, &state, Some(feed_id));
+        self.effects.feeds.len() > count
     }
 
-    fn state_for_feeds(&self, db: u16, entry: &Entry) -> KeyState {
-        let needs_value = self.feeds.covering(db, entry.key()).any(|(_, feed)| feed.has_values);
+    /// Encodes the value only if a feed needs it for one of `events`.
+    fn state_for_feeds(&self, db: u16, entry: &Entry, events: &[Event]) -> KeyState {
+        let wants_value = |(_, feed): (_, &Feed)| {
+            feed.has_values && events.iter().any(|event| feed.events.contains(event))
+        };
+        let needs_value = self.effects.feeds.takes_values()
+            && self.feeds.covering(db, entry.key()).any(wants_value);
         KeyState {
             type_name: entry.value().type_name(),
             expire_at_ms: entry.expire_at_ms(),
@@ -159,20 +179,31 @@ impl WriteCx<'_> {
         }
     }
 
-    fn add_record(&mut self, db: u16, key: &[u8], event: Event, state: &KeyState) {
+    fn add_record(
+        &mut self,
+        db: u16,
+        key: &[u8],
+        event: Event,
+        state: &KeyState,
+        only_feed: Option<u64>,
+    ) {
         let (mut time, mut expires) = (itoa::Buffer::new(), itoa::Buffer::new());
         let time = time.format(self.entry_time_ms).as_bytes();
         let expires = state.expire_at_ms.map(|at_ms| expires.format(at_ms).as_bytes());
-        for (_, feed) in self.feeds.covering(db, key).filter(|(_, it)| it.events.contains(&event)) {
+        let is_selected = |(_, feed): &(_, &Feed)| {
+            feed.events.contains(&event) && only_feed.is_none_or(|id| id == feed.id)
+        };
+        for (_, feed) in self.feeds.covering(db, key).filter(is_selected) {
+            let has_value = feed.has_values && self.effects.feeds.takes_values();
             let record = item::record(&[
                 (Field::Key, Some(key)),
                 (Field::Event, Some(event.name().as_bytes())),
                 (Field::Type, Some(state.type_name.as_bytes())),
                 (Field::Time, Some(time)),
                 (Field::Expires, expires),
-                (Field::Value, state.value.as_deref().filter(|_| feed.has_values)),
+                (Field::Value, state.value.as_deref().filter(|_| has_value)),
             ]);
-            self.effects.feeds.records.push((feed.id, record));
+            self.effects.feeds.push(feed.id, record);
         }
     }
 }
