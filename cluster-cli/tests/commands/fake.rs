@@ -180,6 +180,7 @@ impl State {
     fn handle_command(&mut self, id: NodeId, command: &[&str]) -> Option<String> {
         Some(match command {
             ["PING"] => "+PONG\r\n".into(),
+            ["HELLO", "2", "SETNAME", _] => "*0\r\n".into(),
             ["CLUSTER", "MYID"] => bulk(&id.to_string()),
             ["INFO", ..] if self.behaviors.get(&id) == Some(&PlanBehavior::NoFormat) => {
                 bulk("cluster_enabled:1\r\nquoris_cluster_id:\r\n")
