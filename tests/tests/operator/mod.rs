@@ -95,13 +95,16 @@ const DRIVEN_COMMANDS: [&str; 37] = [
 ];
 
 /// The other commands, each with the reason.
-const OTHER_COMMANDS: [(&str, &str); 10] = [
+const OTHER_COMMANDS: [(&str, &str); 13] = [
     ("backup list", "tested with a directory and S3 in cluster/backup_repository.rs"),
     ("backup pull", "tested with a directory and S3 in cluster/backup_repository.rs"),
     ("backup push", "tested with a directory and S3 in cluster/backup_repository.rs"),
     ("completions", "uses no cluster"),
     ("man", "uses no cluster"),
     ("demo", "starts a cluster of its own, with the code of `create`"),
+    ("feed create", "tested in standalone/feeds.rs; the simulation runs feeds under faults"),
+    ("feed drop", "tested in standalone/feeds.rs; the simulation runs feeds under faults"),
+    ("feed list", "tested in standalone/feeds.rs; the simulation runs feeds under faults"),
     ("kubernetes pre-stop", "tested in cluster/failover.rs"),
     ("kubernetes unblock-rollout", "needs Kubernetes; tested in deploy/test-chart.sh"),
     ("log follow", "is `log print` without an end"),
