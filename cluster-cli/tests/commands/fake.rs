@@ -180,13 +180,12 @@ impl State {
     fn handle_command(&mut self, id: NodeId, command: &[&str]) -> Option<String> {
         Some(match command {
             ["PING"] => "+PONG\r\n".into(),
-            ["HELLO", "2", "SETNAME", _] => "*0\r\n".into(),
             ["CLUSTER", "MYID"] => bulk(&id.to_string()),
             ["INFO", ..] if self.behaviors.get(&id) == Some(&PlanBehavior::NoFormat) => {
                 bulk("cluster_enabled:1\r\nquoris_cluster_id:\r\n")
             }
             ["CLUSTER", "INFO"] => bulk("cluster_current_epoch:1\r\n"),
-            ["CLUSTER", "DEPARTURES"] => "*0\r\n".into(),
+            ["CLUSTER", "DEPARTURES"] | ["HELLO", "2", "SETNAME", _] => "*0\r\n".into(),
             ["CLUSTER", "SUCCESSOR", ..] => "+OK\r\n".into(),
             ["CLUSTER", "SHARDS"] => self.shards_reply(id),
             ["CLUSTER", "HEALTH"] => bulk(&self.health_json(id)),
