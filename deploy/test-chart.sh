@@ -193,6 +193,9 @@ expect_progress
 kubectl wait --for=condition=Ready pod/quoris-2 --timeout 120s >/dev/null || fail "the pod did not get a new volume"
 wait_until_ok "1 shard on 3 nodes" "the empty node did not join"
 
+# The shards that come and go must take over its definition, and the dashboard needs its metrics.
+cli feed create test --prefix order: --stream changes --node >/dev/null || fail "the feed was not created"
+
 log "scaling out to six pods"
 chart upgrade --set pods=6 || fail "the scale-out failed"
 wait_until_ok "2 shards on 6 nodes" "there is no second shard"
@@ -222,6 +225,7 @@ if [ -x "$prometheus" ]; then
 else
     log "dashboard not checked, Prometheus is not installed"
 fi
+cli feed drop test --yes --node >/dev/null || fail "the feed was not dropped"
 
 echo stop >&"$to_client"
 read -r line <&"$from_client" || fail "the client's final check failed"
