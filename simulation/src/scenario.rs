@@ -505,6 +505,7 @@ impl Run<'_> {
             spans_shards: self.spans_shards(),
             standalone_timeout_ms: self.spec.standalone_timeout_ms,
             has_several_shards: self.spec.shards > 1,
+            is_in_memory: self.spec.is_in_memory,
             has_exact_clocks: self.profile != FaultProfile::Clocks,
             eviction: self.spec.eviction,
             machines: self.harness.nodes.machines(),

@@ -39,6 +39,8 @@ struct Feed {
     client: Client,
     prefix: String,
     stream: String,
+    /// A shard that resumes without persistence cannot know that it has lost nothing.
+    allows_resets: bool,
     /// The ID of the last record that has been replayed.
     position: String,
     lists: BTreeMap<String, List>,
@@ -97,6 +99,7 @@ impl Feed {
             client,
             prefix,
             stream,
+            allows_resets: context.is_in_memory,
             position: "0-0".into(),
             lists: BTreeMap::new(),
             recorded: BTreeSet::new(),
@@ -149,10 +152,17 @@ impl Feed {
         for entry in &entries {
             let Some([id, Reply::Array(fields)]) = entry.as_slice() else { panic!("{entry:?}") };
             id.as_str().expect("an ID is text").clone_into(&mut self.position);
-            self.replay(fields);
+            if !self.is_allowed_reset(entry) {
+                self.replay(fields);
+            }
         }
         self.client.request(&["XGROUP", "SETID", &self.stream, GROUP, &self.position]).await;
         entries.is_empty()
+    }
+
+    fn is_allowed_reset(&self, entry: &Reply) -> bool {
+        let event = entry.as_slice().and_then(|it| it[1].as_slice()?[1].as_str());
+        self.allows_resets && event == Some("reset")
     }
 
     fn replay(&mut self, fields: &[Reply]) {
@@ -202,7 +212,8 @@ impl Feed {
             }
         }
         let undone = self.client.request(&["XRANGE", UNDONE, "-", "+"]).await;
-        if undone != Outcome::Reply(Reply::Array(Vec::new())) {
+        let is_clean = |entries: &[Reply]| entries.iter().all(|it| self.is_allowed_reset(it));
+        if !matches!(&undone, Outcome::Reply(Reply::Array(entries)) if is_clean(entries)) {
             return Err(format!("is correct, but that of the undone writes has {undone:?}"));
         }
         let missing: Vec<_> = self.acknowledged.difference(&self.recorded).collect();

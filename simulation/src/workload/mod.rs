@@ -170,6 +170,8 @@ pub struct Context {
     /// `None` if the nodes have no standalone port.
     pub standalone_timeout_ms: Option<u64>,
     pub has_several_shards: bool,
+    /// Whether the shards have `persistence none`.
+    pub is_in_memory: bool,
     /// Whether keys that are used together have no hash tag. All clients then use gateways.
     pub spans_shards: bool,
     /// Whether a key expires when its TTL has passed in simulated time.
