@@ -64,10 +64,21 @@ fn oversized_session(hash_seed: u8) -> Session {
     session
 }
 
-/// Returns whether a reply depends on what snapshots do not contain: access statistics, memory, or the
-/// flag of a string that has been changed in place.
+/// Returns whether a reply depends on node-local access statistics, which snapshots do not contain.
 fn has_node_local_reply(args: &[String]) -> bool {
-    args[0] == "quoris.load" || args.iter().any(|arg| ["idletime", "freq"].contains(&arg.as_str()))
+    reports_memory(args) || args.iter().any(|arg| ["idletime", "freq"].contains(&arg.as_str()))
+}
+
+/// Clears the bit of a `quoris.load` reply that marks a string as changed in place. Like an RDB file
+/// of Redis, a snapshot does not keep it.
+fn without_raw_flag(args: &[String], mut reply: Reply) -> Reply {
+    const FLAGS_OFFSET: usize = 8;
+    if let (Reply::Bulk(copy), "quoris.load") = (&mut reply, args[0].as_str())
+        && let Some(flags) = copy.get_mut(FLAGS_OFFSET)
+    {
+        *flags &= !1;
+    }
+    reply
 }
 
 fn reports_memory(args: &[String]) -> bool {
@@ -123,6 +134,7 @@ proptest! {
             let expected = run(&mut baseline, &request);
             let actual = run(&mut restarted, &request);
             if !has_node_local_reply(&request) {
+                let [actual, expected] = [actual, expected.clone()].map(|it| without_raw_flag(&request, it));
                 prop_assert_eq!(&actual, &expected, "after a restart: {:?}", &request);
             }
             let actual = run(&mut oversized, &request);
