@@ -1,6 +1,6 @@
 """A cache in the application's memory that a change feed keeps current.
 
-The feed has a record for every change of a price, whoever makes it. Unlike with keyspace
+The feed has a record for every change of a price, by any client. Unlike with keyspace
 notifications, a cache that was disconnected continues where it stopped, and misses nothing.
 
 Run: make run   (in another terminal)

@@ -11,7 +11,7 @@ pub const FEEDS_MAX: usize = 64;
 pub const NAME_BYTES_MAX: usize = 256;
 pub const DEFAULT_STREAM_BYTES_MAX: u64 = 64 << 20;
 
-/// What has happened to a key.
+/// The kind of change that a record reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
@@ -34,7 +34,7 @@ impl Event {
     }
 }
 
-/// What a feed does while its stream is full.
+/// The policy for a full stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WhenFull {

@@ -33,7 +33,7 @@ use crate::sequencer::command_payload;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a feed's stream may be unfit for.
+/// The reason why a key cannot be the stream of a feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamError {
     WrongType,
@@ -65,7 +65,7 @@ pub struct ShardFeeds {
     state: LocalState,
 }
 
-/// It is not replicated.
+/// The leader's state that is not replicated.
 #[derive(Default)]
 struct LocalState {
     /// Signals new definitions and new items.

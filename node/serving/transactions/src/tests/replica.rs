@@ -1,4 +1,4 @@
-//! What a participant asks of its replica.
+//! The model of a replica, as used by its participant.
 
 use super::*;
 

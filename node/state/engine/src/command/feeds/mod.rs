@@ -58,7 +58,7 @@ pub struct Revision {
     pub version: u64,
 }
 
-/// What a feed's stream has received. It is current on the shard that serves the stream. All its
+/// The delivery progress of a feed's stream. It is current on the shard that serves the stream. All its
 /// numbers only increase, so copies are merged by their maximum.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -105,7 +105,7 @@ pub struct FeedState {
     pub inbox: Inbox,
 }
 
-/// What a shard must know before it serves keys that come from another one.
+/// The feed state that a shard needs before it serves keys from another shard.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Handover {

@@ -37,7 +37,7 @@ pub(crate) struct Recorder {
     removed: BTreeMap<(u16, Vec<u8>), KeyState>,
 }
 
-/// What a record says about a key.
+/// The properties of a key that a record contains.
 #[derive(Debug)]
 struct KeyState {
     type_name: &'static str,
