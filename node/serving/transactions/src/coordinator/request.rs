@@ -285,6 +285,13 @@ impl Request {
             keys => match method::declared(command, args, keys.len()) {
                 split @ Method::Split(_) => split,
                 _ if keys.iter().all(|key| key.shard == keys[0].shard) => Method::Whole,
+                // Copies let the calls of a pipeline share a transaction. Its values may be too large
+                // for that, in which case the client sends the call alone.
+                Method::Inspect(Inspection::SetIf { .. })
+                    if self.options.is_divisible && self.options.allows_copies =>
+                {
+                    Method::Copy
+                }
                 method => method,
             },
         };
