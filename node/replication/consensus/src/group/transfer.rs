@@ -182,15 +182,16 @@ impl GroupHandle {
             Err(GroupError::Refused(_)) if self.must_resign() => {}
             result => result?,
         }
+        if !self.0.raft_state.borrow().voters.contains(&to) {
+            return refuse(format!("{to:016x} is no longer a voter"));
+        }
         guard.is_irrevocable = true;
         // The lease must end before the followers are released from their promises.
         self.0.lease.revoke();
         assert!(!self.can_read(Instant::now()), "a revoked lease is not renewed in its term");
         self.0.stall_heartbeats.update(&initial, None);
         self.0.scope.run(self.0.raft.trigger().transfer_leader(to)).await.map_err(stopped_error)?;
-        if self.is_in_memory() {
-            self.step_down_after(timeout * TAKEOVER_ELECTION_TIMEOUTS, term, to);
-        }
+        self.step_down_after(timeout * TAKEOVER_ELECTION_TIMEOUTS, term, to);
         let new_leader = state.wait_for(|current| {
             // With a hung disk, this node cannot record the new leader.
             current.term > initial.term
@@ -294,16 +295,18 @@ impl GroupHandle {
         }
     }
 
-    /// Ends `term` after `delay` if this node still leads it, by voting for `successor` in the next.
+    /// Ends `term` after `delay` if this node still leads it and no other node may start an election,
+    /// by voting for `successor` in the next. It would otherwise reject all proposals forever.
     ///
-    /// Followers that have lost their logs do not start an election, so a transfer to one of them
-    /// would leave this node a leader that rejects all proposals. Without a leader, the group
-    /// [resumes](crate::resume) from this node.
+    /// That happens if a concurrent change has left it the only voter, or if the followers have lost
+    /// their logs. Without a leader, the group then [resumes](crate::resume) from this node.
     fn step_down_after(&self, delay: Duration, term: Term, successor: RaftId) {
-        let (raft, lease) = (self.0.raft.clone(), self.0.lease.clone());
+        let (raft, lease, state) = (self.0.raft.clone(), self.0.lease.clone(), self.watch());
+        let is_in_memory = self.is_in_memory();
         quoris_env::spawn(self.0.scope.run(async move {
             sleep(delay).await;
-            if lease.leader_term() == Some(term) {
+            let is_only_voter = state.borrow().voters.len() == 1;
+            if lease.leader_term() == Some(term) && (is_in_memory || is_only_voter) {
                 let last_index = raft.metrics().borrow_watched().last_log_index;
                 let last = last_index.map(|index| LogId::new_term_index(term.0, index));
                 let request = VoteRequest::new(Vote::new(term.0 + 1, successor), last);
