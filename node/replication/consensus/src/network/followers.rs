@@ -109,6 +109,13 @@ impl Followers {
         reply.map(|reply| reply.received_at)
     }
 
+    /// The network round trip to `member`, or zero if it is a voter.
+    pub(crate) fn learner_network_time(&self, member: RaftId) -> Duration {
+        let state = self.state();
+        let replies = state.replies.get(&member).filter(|_| !state.voters.contains(&member));
+        replies.map_or(Duration::ZERO, |replies| replies.round_trips.network_time())
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("the mutex is not poisoned")
     }

@@ -193,7 +193,9 @@ where
     fn record_match(&mut self, index: LogIndex) {
         let Network { factory, route, class, .. } = &*self.network;
         if *class == TrafficClass::Entries && self.next_index <= Some(index) {
-            self.pacer.set_urgent(factory.acks.followers.record_match(route.to, index));
+            let followers = &factory.acks.followers;
+            self.pacer.set_urgent(followers.record_match(route.to, index));
+            self.pacer.set_learner_network_time(followers.learner_network_time(route.to));
         }
     }
 

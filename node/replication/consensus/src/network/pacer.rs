@@ -13,7 +13,8 @@
 //! Replication is *thrifty* (Lamport and Massa, "Cheap Paxos"; Moraru et al., EPaxos): only the
 //! followers that the quorum needed for their latest entries get new ones at once. The others get at
 //! most one round of requests per [`COMMIT_DELAY`]. If a needed follower slows down, another
-//! overtakes it within that delay and takes its place.
+//! overtakes it within that delay and takes its place. A learner in another region gets
+//! [fewer rounds](ROUNDS_PER_ROUND_TRIP).
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -31,6 +32,10 @@ use crate::types::TypeConfig;
 /// but short for a reader on a follower.
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
 
+/// The most rounds that a learner gets per network round trip. More would cost the leader as much as
+/// a voter does, and hardly reduce the lag.
+const ROUNDS_PER_ROUND_TRIP: u32 = 4;
+
 /// Pacing state of one replication session: a run of append requests from openraft to one follower.
 #[derive(Default)]
 pub(super) struct Pacer {
@@ -41,6 +46,8 @@ pub(super) struct Pacer {
     is_drained: bool,
     /// Whether new entries are sent without waiting for `round_due_at`.
     is_urgent: bool,
+    /// The network round trip to a learner; zero for a voter.
+    learner_network_time: Duration,
     /// The last sent commit index plus one.
     committed_end: LogIndex,
     /// When the delay after the last request ends.
@@ -84,6 +91,10 @@ impl Pacer {
         self.is_urgent = is_urgent;
     }
 
+    pub(super) fn set_learner_network_time(&mut self, time: Duration) {
+        self.learner_network_time = time;
+    }
+
     /// Records that openraft had no request and has registered the task's waker.
     pub(super) fn on_pending(&mut self) {
         self.is_drained = true;
@@ -94,7 +105,8 @@ impl Pacer {
         self.next_index = last.map_or(LogIndex::FIRST, |id| LogIndex(id.index + 1));
         self.is_drained = false;
         self.committed_end = LogIndex::after(request.leader_commit.map(|id| LogIndex(id.index)));
-        (self.round_due_at, self.commit_due_at) = (Some(Instant::now() + COMMIT_DELAY), None);
+        let delay = COMMIT_DELAY.max(self.learner_network_time / ROUNDS_PER_ROUND_TRIP);
+        (self.round_due_at, self.commit_due_at) = (Some(Instant::now() + delay), None);
     }
 }
 
@@ -150,16 +162,20 @@ mod tests {
 
     #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
     async fn entries_that_are_not_urgent_wait_for_the_delay_only() {
-        let mut cx = Context::from_waker(Waker::noop());
-        let log_bounds = LogBounds::default();
-        let mut pacer = Pacer::new(log_bounds.clone());
-        pacer.set_urgent(false);
-        pacer.on_sent(&request(0..3));
-        pacer.on_pending();
-        log_bounds.set_last(Some(LogIndex(3)));
-        assert!(!pacer.should_poll(&mut cx, false));
-        tokio::time::sleep(COMMIT_DELAY * 2).await;
-        assert!(pacer.should_poll(&mut cx, true));
+        for (network_ms, delay_ms) in [(0, 1), (80, 20)] {
+            let mut cx = Context::from_waker(Waker::noop());
+            let log_bounds = LogBounds::default();
+            let mut pacer = Pacer::new(log_bounds.clone());
+            pacer.set_urgent(false);
+            pacer.set_learner_network_time(Duration::from_millis(network_ms));
+            pacer.on_sent(&request(0..3));
+            pacer.on_pending();
+            log_bounds.set_last(Some(LogIndex(3)));
+            tokio::time::sleep(Duration::from_millis(delay_ms - 1)).await;
+            assert!(!pacer.should_poll(&mut cx, false));
+            tokio::time::sleep(COMMIT_DELAY * 2).await;
+            assert!(pacer.should_poll(&mut cx, true));
+        }
     }
 
     #[tokio::test(start_paused = true, unhandled_panic = "shutdown_runtime")]
