@@ -138,6 +138,8 @@ release=no expect_rendered auth.existingSecret=007 'instance: "no"' 'secretName:
 expect_rendered enabled=true,config=null '^kind: StatefulSet'
 expect_rejected "data is already in use" --set 'extraVolumes[0].name=data'
 expect_rejected "no volume named acl" --set 'extraVolumeMounts[0].name=acl,extraVolumeMounts[0].mountPath=/acl'
+expect_rejected "standby cannot be combined" --set 'config=persistence none,standby=true'
+expect_rendered 'standby=true,networkPolicy.sites[0].ipBlock.cidr=10.2.0.0/16' '- --standby' 'cidr: 10.2.0.0/16'
 expect_rejected "requires tls.existingSecret" --set tls.authClients=true
 expect_rejected "config cannot set tls-port" --set 'config=tls-port 6380'
 expect_rejected "config cannot set aclfile" --set 'config=aclfile /acl/users,monitoring.enabled=true'

@@ -9,6 +9,8 @@
 #   docker compose -f deploy/compose.machine.yaml exec nodes \
 #       cluster-cli create 10.0.0.1:6379 10.0.0.2:6379 10.0.0.3:6379
 #
+# For a standby site, start its hosts in the same way, and run `cluster-cli site add` instead of `create`.
+#
 # Cluster clients connect to port 6379 of any host, and other clients to HAProxy on port 6579.
 #
 # QUORIS_NODES sets the nodes per host, and so the number of shards. Use one node per core.

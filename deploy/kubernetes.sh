@@ -3,7 +3,7 @@
 #
 #   deploy/kubernetes.sh kubectl get nodes
 #
-# The cluster runs real containers inside deploy/sandbox.sh. It has the image from deploy/rootfs.sh and eleven
+# The cluster runs real containers inside deploy/sandbox.sh. It has the image from deploy/rootfs.sh and twelve
 # volumes. Requires root, Debian's containerd and containernetworking-plugins, and micromamba to fetch the rest.
 #
 # Exits with 77 ("skipped") if the cluster cannot run.
@@ -174,7 +174,7 @@ start kubelet --config "$SANDBOX/kubelet.yaml" --kubeconfig "$KUBECONFIG" --root
 start kube-proxy --kubeconfig "$KUBECONFIG" --hostname-override here --cluster-cidr 10.88.0.0/16 \
     --conntrack-max-per-core 0 --conntrack-tcp-timeout-established 0s --conntrack-tcp-timeout-close-wait 0s
 
-for number in $(seq 11); do
+for number in $(seq 12); do
     install -d -o 10001 -g 10001 "$SANDBOX/volumes/$number"
     cat <<END
 ---

@@ -24,7 +24,7 @@ spec:
       app.kubernetes.io/instance: "quoris"
   policyTypes: [Ingress]
   ingress:
-    # Cluster bus: only the nodes of this release.
+    # Cluster bus: only the nodes of this release and of other sites.
     - from:
         - podSelector:
             matchLabels:

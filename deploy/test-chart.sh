@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Tests the Helm chart in a temporary Kubernetes cluster. The test repairs an installation whose pods are pending. While
-# a client writes, it restarts the pods with one of them down, deletes a volume, scales out and in, and rolls both
-# back. It then checks that no acknowledged write was lost and that Prometheus has data for the Grafana dashboard.
+# a client writes, it restarts the pods with one of them down, deletes a volume, scales out and in, rolls both
+# back, and switches to a standby site. It then checks that no acknowledged write was lost and that Prometheus has data
+# for the Grafana dashboard.
 # A second release, rendered offline as by Argo CD, tests mutual TLS and the archive.
 #
 #   deploy/test-chart.sh [PROFILE]     cargo profile for the image (default: quick)
@@ -218,6 +219,19 @@ roll_back
 wait_until_ok "1 shard on 3 nodes" "the rollback did not remove the second shard"
 expect_progress
 
+log "switching to a standby release and back"
+helm install quoris-dr deploy/helm/quoris --set cpu=0.1,memory=256,placement.hosts=ScheduleAnyway,service.drainSeconds=1 \
+    --set standby=true,pods=1,replicas=0,auth.existingSecret=quoris >/dev/null 2>"$error_log" ||
+    fail "the standby was not installed"
+eventually "the standby was not added" cli site add dr quoris-dr-0.quoris-dr-pods.default.svc.cluster.local:6379 --yes --node
+for site in dr main; do
+    eventually "there was no switch to $site" cli site switch $site --yes --node
+    expect_progress
+    expect_standalone
+done
+kubectl wait --for=condition=Ready pod/quoris-dr-0 --timeout 120s >/dev/null || fail "the standby is not ready"
+eventually "the controller does not continue" is_controller_idle
+
 if [ -x "$prometheus" ]; then
     # This deployment uses no archiving, client TLS or persistence none.
     deploy/monitoring/check-dashboard.py http://127.0.0.1:9090 quoris quoris_archive quoris_certificate quoris_resumed ||
@@ -225,6 +239,8 @@ if [ -x "$prometheus" ]; then
 else
     log "dashboard not checked, Prometheus is not installed"
 fi
+cli site remove dr --yes --node >/dev/null || fail "the standby was not removed"
+helm uninstall quoris-dr >/dev/null
 cli feed drop test --yes --node >/dev/null || fail "the feed was not dropped"
 
 echo stop >&"$to_client"

@@ -31,7 +31,7 @@ events_pid=$!
 cleanup() {
     kill "$events_pid" || true
     compose down --volumes --timeout 20 >/dev/null 2>&1 || true
-    for machine in 1 2 3; do on_machine "$machine" down --volumes --timeout 1 >/dev/null 2>&1 || true; done
+    for machine in 1 2 3 4; do on_machine "$machine" down --volumes --timeout 1 >/dev/null 2>&1 || true; done
     docker rm --force --volumes quoris-test-plain >/dev/null 2>&1 || true
     docker volume rm quoris-test-redis >/dev/null 2>&1 || true
     rm -f "$error_log" "$exits"
@@ -212,14 +212,18 @@ read -r line <&"$from_client" || fail "the client's final check failed"
 log "ok, $line"
 compose down --volumes --timeout 1
 
-for machine in 1 2 3; do
+for machine in 1 2 3 4; do
     on_machine "$machine" up --detach
     eventually cli ping "127.0.77.$machine:6379"
 done
 on_machine 1 exec -T nodes cluster-cli create --yes 127.0.77.{1,2,3}:6379
 eventually cli check 127.0.77.2:6379
 expect_haproxy 127.0.77.3 6579
-log "ok, compose.machine.yaml works"
+on_machine 4 exec -T nodes cluster-cli site add dr 127.0.77.4:6379 --yes --node 127.0.77.1:6379
+eventually is_healthy "$(on_machine 4 ps --quiet nodes)"
+eventually cli site switch dr --yes --node 127.0.77.4:6379
+expect_haproxy 127.0.77.3 6579
+log "ok, compose.machine.yaml works, also for a standby site"
 
 file=compose.standalone.yaml
 compose up --detach

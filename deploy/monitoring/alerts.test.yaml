@@ -85,6 +85,31 @@ tests:
               summary: Follower c:6379 is 50k entries behind
               description: The follower lags by more than 30 seconds of writes and could not take over promptly. Its disk, CPU or network is too slow, or it is still catching up.
 
+  - name: a standby site is reported as down or as behind, but not as both
+    interval: 1m
+    input_series:
+      - series: quoris_standbys_up{job="quoris", instance="a:9121", port="6379", site="dr"}
+        values: 0x10 1x10
+      - series: quoris_standby_lag_seconds{job="quoris", instance="a:9121", port="6379", site="dr"}
+        values: 90x21
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: QuorisStandbyDown
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quoris, instance: "a:9121", port: "6379", site: dr }
+            exp_annotations:
+              summary: No node of site dr responds to a:9121, port 6379
+              description: The shard has no current copy in that site. Check the link between the sites, and restart or add its nodes; cluster-cli doctor names them.
+      - eval_time: 10m
+        alertname: QuorisStandbyLag
+      - eval_time: 20m
+        alertname: QuorisStandbyLag
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quoris, instance: "a:9121", port: "6379", site: dr }
+            exp_annotations:
+              summary: Site dr is 1m 30s behind
+              description: A promotion would lose the writes of that time. The link or the standbys are too slow for the write rate, or the site is still catching up.
+
   - name: a feed alerts only on the leader that has its stream
     interval: 1m
     input_series:

@@ -15,6 +15,7 @@ use turmoil::Sim;
 
 use crate::bootstrap;
 use crate::client::query;
+use crate::invariants::promotion::Journal;
 use crate::invariants::restore::Backup;
 use crate::machine::Machine;
 use crate::nodes::{Nodes, PORT, SeedNodes};
@@ -46,6 +47,9 @@ pub struct Harness {
     pub has_corrupted_state: bool,
     /// Whether an admin task is running a disaster recovery.
     pub is_recovering: Rc<Cell<bool>>,
+    /// Whether the promotion of the standby site has begun.
+    pub has_promoted: bool,
+    pub journal: Rc<Journal>,
     /// The IDs of the shards that have lost all nodes since the last step.
     pub lost_shards: Vec<String>,
     /// The simulated time until which nodes may remember that a disk was slow.
@@ -82,6 +86,8 @@ impl Harness {
             redis_link: Rc::default(),
             has_corrupted_state: false,
             is_recovering: Rc::default(),
+            has_promoted: false,
+            journal: Rc::default(),
             lost_shards: Vec::new(),
             disks_suspected_until: Duration::ZERO,
             client_tasks,

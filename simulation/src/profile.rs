@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use crate::faults::{
     Fault, backups, clocks, colocation, crashes, disasters, disks, divergence, elections,
     file_loss, gray, leadership, maintenance, membership, memory, migrations, network,
-    redis_replica, restarts, scripts, secrets, snapshots, stalls, upgrades, vanishing,
+    redis_replica, restarts, scripts, secrets, sites, snapshots, stalls, upgrades, vanishing,
 };
 use crate::random::Random;
 use crate::workload::Workload;
@@ -62,6 +62,10 @@ pub enum FaultProfile {
     UnsyncedKills,
     /// A hung disk, slow disks on all nodes, and failures of the resolver.
     GrayFailures,
+    /// Switches between two sites during slot migrations, crashes and outages of their link.
+    Sites,
+    /// The promotion of a standby site whose shards lag by different amounts.
+    Promotion,
 }
 
 /// The layout of the simulated cluster, and the settings that its nodes must agree on.
@@ -161,12 +165,22 @@ const UPGRADES: FaultMix = &[
     (1, network::delay),
 ];
 
+const SITE_OUTAGES: FaultMix = &[
+    (3, sites::cut_link),
+    (3, crashes::crash_leader),
+    (1, crashes::crash_one),
+    (1, crashes::crash_all),
+    (2, network::partition),
+    (1, network::delay),
+    (2, migrations::interrupt_cutover),
+];
+
 const GRAY_FAILURES: FaultMix =
     &[(2, gray::hung_disk), (1, gray::slow_disks), (2, gray::resolver_outage)];
 
 impl FaultProfile {
     /// Every profile with its weight in the random choice.
-    const ALL: [(u64, FaultProfile); 20] = [
+    const ALL: [(u64, FaultProfile); 22] = [
         (4, FaultProfile::Outages),
         (3, FaultProfile::Storage),
         (4, FaultProfile::Moves),
@@ -187,6 +201,8 @@ impl FaultProfile {
         (2, FaultProfile::DataLoss),
         (1, FaultProfile::UnsyncedKills),
         (1, FaultProfile::GrayFailures),
+        (1, FaultProfile::Sites),
+        (1, FaultProfile::Promotion),
     ];
 
     /// Picks a profile at random, by weight.
@@ -233,6 +249,13 @@ impl FaultProfile {
                     *rng.choose(&[(1, 3), (1, 5), (2, 3), (2, 3), (3, 1)]);
                 ClusterSpec { shards, nodes_per_shard, ..spec }
             }
+            FaultProfile::Sites | FaultProfile::Promotion => {
+                let layouts = [(1, 3, 3), (1, 3, 1), (2, 1, 2), (2, 1, 2), (2, 3, 2), (2, 1, 6)];
+                let (shards, nodes_per_shard, spares) = *rng.choose(&layouts);
+                // After a promotion, the archive has entries that the cluster has lost.
+                let has_archive = spec.has_archive && self == FaultProfile::Sites;
+                ClusterSpec { shards, nodes_per_shard, spares, has_archive, ..spec }
+            }
             FaultProfile::NoPersistence | FaultProfile::DataLoss => {
                 let layouts = [(1, 3, 2), (1, 5, 0), (2, 3, 0), (2, 3, 0), (2, 2, 1), (3, 1, 0)];
                 let count = if self == FaultProfile::DataLoss { layouts.len() } else { 3 };
@@ -254,6 +277,14 @@ impl FaultProfile {
             // Without fsync, acknowledged writes survive a power loss only while the leader stays up.
             FaultProfile::Unsynced => &[(1, crashes::crash_follower)],
             FaultProfile::UnsyncedKills => PROCESS_KILLS,
+            FaultProfile::Sites => SITE_OUTAGES,
+            FaultProfile::Promotion => &[
+                (4, sites::promote),
+                (1, sites::cut_link),
+                (1, crashes::crash_leader),
+                (1, crashes::crash_one),
+                (1, migrations::interrupt_cutover),
+            ],
             FaultProfile::GrayFailures => GRAY_FAILURES,
             FaultProfile::Upgrades => UPGRADES,
             FaultProfile::Losses => {
@@ -428,6 +459,16 @@ impl FaultProfile {
                 (1, snapshots::take),
                 (1, leadership::transfer),
             ],
+            FaultProfile::Sites => &[
+                (6, sites::switch),
+                (3, migrations::start),
+                (2, snapshots::take),
+                (1, leadership::transfer),
+                (1, backups::take),
+            ],
+            FaultProfile::Promotion => {
+                &[(4, migrations::start), (1, migrations::back_and_forth), (2, snapshots::take)]
+            }
             FaultProfile::Divergence => {
                 &[(2, divergence::corrupt_state), (2, snapshots::take), (1, leadership::transfer)]
             }
@@ -456,6 +497,7 @@ impl FaultProfile {
             | FaultProfile::Members
             | FaultProfile::NoPersistence
             | FaultProfile::DataLoss
+            | FaultProfile::Sites
             | FaultProfile::Upgrades => 16,
             _ => 10,
         }
@@ -470,6 +512,7 @@ impl FaultProfile {
                 | FaultProfile::Losses
                 | FaultProfile::Storage
                 | FaultProfile::GrayFailures
+                | FaultProfile::Promotion
         )
     }
 
@@ -486,7 +529,17 @@ impl FaultProfile {
     /// Whether its workloads may use transactions across shards. Lost state can tear those, and a
     /// Redis replica follows one shard.
     pub(crate) fn spans_shards(self) -> bool {
-        !matches!(self, Self::Disasters | Self::DataLoss | Self::RedisReplica)
+        !(self.loses_data() || matches!(self, Self::Disasters | Self::RedisReplica))
+    }
+
+    /// Whether acknowledged writes may be lost.
+    pub(crate) fn loses_data(self) -> bool {
+        matches!(self, Self::DataLoss | Self::Promotion)
+    }
+
+    /// Whether the spares form a standby site.
+    pub(crate) fn has_sites(self) -> bool {
+        matches!(self, Self::Sites | Self::Promotion)
     }
 
     /// Draws `count` workloads whose invariants hold under this profile, and adds those that the
@@ -498,15 +551,15 @@ impl FaultProfile {
         count: usize,
     ) -> Vec<Workload> {
         // The other workloads keep using their keys, and some reject a loss at once.
-        if self == FaultProfile::DataLoss {
+        if self.loses_data() {
             return vec![Workload::Cache; 2];
         }
         let unsupported: &[Workload] = match self {
             _ if spec.eviction == Eviction::AllKeys => Workload::value_variants(),
             // Lock TTLs and idle times are only as accurate as the leader's clock.
             FaultProfile::Clocks => &[Workload::Locks, Workload::Groups],
-            // Users are stored in the topology, which may lose its latest changes.
-            FaultProfile::Disasters => &[Workload::Acl],
+            // A disaster can lose the latest change of users, and a standby gets it after the reply.
+            FaultProfile::Disasters | FaultProfile::Sites => &[Workload::Acl],
             // A stalled node notices late that a blocked client has disconnected.
             FaultProfile::Stalls => &[Workload::Queues],
             // Locks and the keys of `Commands` have TTLs, and so can be evicted.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quoris_consensus::Role;
 
-use crate::faults::{self, Fault, ScheduledFault, migrations, upgrades};
+use crate::faults::{self, Fault, ScheduledFault, migrations, sites, upgrades};
 use crate::harness::Harness;
 use crate::history::{Completion, History, Operation};
 use crate::invariants::follower_catch_up::FollowerCatchUp;
@@ -172,6 +172,7 @@ impl Scenario {
             let mut shards_rng = gateway_rng.fork(1);
             if spec.shards == 1
                 && profile.spans_shards()
+                && !profile.has_sites()
                 && (self.spans_shards || shards_rng.percent(SEVERAL_SHARDS_PERCENT))
             {
                 spec.shards = 2;
@@ -181,15 +182,17 @@ impl Scenario {
         let schedule = faults::random_schedule(&mut rng.fork(3), (profile, spec), FAULTS_PER_RUN);
         let mut random_workloads =
             profile.random_workloads(&mut rng.fork(4), spec, WORKLOADS_PER_RUN);
-        // Settings are stored in the topology, which may lose its latest changes in a disaster.
+        // Settings are stored in the topology, which may lose its latest changes in a disaster, and
+        // reach a standby late.
         if spec.standalone_timeout_ms.is_some()
             && profile != FaultProfile::Disasters
+            && !profile.has_sites()
             && gateway_rng.percent(SETTINGS_PERCENT)
         {
             random_workloads.push(Workload::Settings);
         }
         // After a loss of data, a feed starts again.
-        if !matches!(profile, FaultProfile::Disasters | FaultProfile::DataLoss)
+        if !(profile == FaultProfile::Disasters || profile.loses_data())
             && gateway_rng.percent(FEEDS_PERCENT)
         {
             random_workloads.push(Workload::Feeds);
@@ -244,16 +247,30 @@ impl Run<'_> {
         self.complete("the cluster is bootstrapped", async move {
             bootstrap::create_cluster(&nodes, replicas, quoris_types::version::NEWEST, rng).await;
         })?;
+        if self.profile.has_sites() {
+            sites::add_site(&self.harness);
+            self.step_until("the standbys have caught up", |run| {
+                run.harness.admin_tasks_done() && sites::is_established(&run.harness.nodes)
+            })?;
+        }
         // A log that loses entries can contradict what the checker has seen.
-        let topology =
-            self.harness.nodes.topology().filter(|_| self.profile != FaultProfile::DataLoss);
+        let topology = self.harness.nodes.topology().filter(|_| !self.profile.loses_data());
         self.owners = topology.map(|topology| SlotOwnership::from_topology(&topology));
         if !self.scenario.fsync_works {
             self.harness.nodes.ignore_syncs();
         }
         self.start_clients();
+        let (journal, seeds) = (Rc::clone(&self.harness.journal), self.harness.nodes.seeds());
+        if self.profile == FaultProfile::Promotion {
+            let (journal, seeds) = (Rc::clone(&journal), seeds.clone());
+            self.harness.spawn_client(async move { journal.write(seeds).await });
+        }
         self.inject_faults(schedule)?;
+        journal.close();
         self.recover()?;
+        if self.profile == FaultProfile::Promotion {
+            self.complete("the journal is read", async move { journal.check(seeds).await })?;
+        }
         self.ensure_backup()?;
         self.advance_time(FAULT_FREE_TIME)?;
         self.stop.set(true);
@@ -561,6 +578,7 @@ impl Run<'_> {
         let leads_or_campaigns = |(_, role)| matches!(role, Role::Leader | Role::Candidate);
         if self.profile == FaultProfile::DataLoss
             && self.harness.nodes.resuming().any(leads_or_campaigns)
+            || self.profile == FaultProfile::Promotion && self.harness.is_recovering.get()
         {
             self.operations_before_loss = self.history.operation_count();
         }
@@ -582,7 +600,7 @@ impl Run<'_> {
             cluster_version::check(&self.harness.nodes)?;
         }
         // These profiles can lose applied entries.
-        if !matches!(self.profile, FaultProfile::DataLoss | FaultProfile::Disasters) {
+        if !(self.profile.loses_data() || self.profile == FaultProfile::Disasters) {
             self.catch_up.observe(&self.harness.nodes)?;
         }
         match &mut self.owners {

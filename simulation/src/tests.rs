@@ -7,6 +7,7 @@ mod old_versions;
 mod pipelines;
 mod placement;
 mod round_trips;
+mod sites;
 mod slow_commands;
 mod small_disks;
 mod speculation;

@@ -14,6 +14,9 @@
 //! 5. **Complete** ([`Recovery::complete`]). One topology change removes the lost nodes, ends all
 //!    migrations and assigns the slots.
 //!
+//! The *promotion* of a standby site is the same procedure, with the standbys as the survivors. The
+//! nodes of the primary site are declared lost even if they answer.
+//!
 //! The procedure keeps no state of its own. A rerun starts again from the diagnosis, with the next
 //! generation. A node accepts a generation from only one run and rejects the steps of older ones, so
 //! of two concurrent runs at most one proceeds, like proposers in Paxos.
@@ -21,6 +24,7 @@
 //! Sources: etcd's `--force-new-cluster`, and `TiKV`'s online unsafe recovery.
 
 mod plan;
+mod promotion;
 mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,13 +35,14 @@ use quoris_topology::recovery::protocol::{
     Envelope, GroupKind, NodeStatus, Request, SlotAction, SlotReport, Step,
 };
 use quoris_topology::recovery::{Completion, Fence};
-use quoris_topology::{Node, NodeId, ShardId, SlotSet, Topology};
+use quoris_topology::{Node, NodeId, ShardId, Site, SlotSet, Topology};
 use quoris_types::ReplyCode;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 pub use self::plan::Plan;
 use self::plan::{Observations, best_survivor, can_elect};
+pub use self::promotion::find_standbys;
 pub use self::slots::Ownership;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -119,13 +124,15 @@ pub struct Recovery<T> {
 
 impl<T: Transport> Recovery<T> {
     /// Inspects the nodes at `addresses`, which must be all surviving members of one cluster, and
-    /// waits for those that are loading their data. `run` is a random number.
+    /// waits for those that are loading their data. `site` is to be the primary site afterwards.
+    /// `run` is a random number.
     ///
     /// # Errors
     /// [`Error::Unreachable`], [`Error::NothingToRecover`] or [`Error::Refused`].
     pub async fn diagnose(
         transport: T,
         addresses: &[String],
+        site: Option<&Site>,
         run: u64,
         timeout: Duration,
     ) -> Result<Self, Error> {
@@ -135,7 +142,8 @@ impl<T: Transport> Recovery<T> {
             Recovery { transport, survivors, plan: Plan::default(), topology, run, timeout };
         let observations = recovery.observe().await.map_err(Error::Unreachable)?;
         let name = |node: &Node| recovery.transport.address_of(node);
-        recovery.plan = Plan::new(&recovery.survivors, &recovery.topology, &observations, name)?;
+        let Recovery { survivors, topology, .. } = &recovery;
+        recovery.plan = Plan::new(survivors, topology, site, &observations, name)?;
         recovery.require_disk_space().await?;
         Ok(recovery)
     }
@@ -287,6 +295,7 @@ impl<T: Transport> Recovery<T> {
                 fence,
                 epoch: epochs.max().unwrap_or_default(),
                 owners: owners.map(|(shard, slots)| (*shard, slots.ranges().collect())).collect(),
+                promoted_site: self.plan.promoted_site.clone(),
             });
             self.call_any::<()>(self.survivors.iter().collect(), &self.in_generation(step)).await?;
         }
@@ -439,9 +448,12 @@ impl<T: Transport> Recovery<T> {
                 return Err(Error::Unfinished(format!("{address} is in safe mode")));
             }
             let log = &status.shard_log;
-            let is_voter =
-                matches!(&log.voters[..], [voters] if voters.contains(&status.id.raft_id()));
-            if self.plan.forced_shards.contains(&status.shard) && (!is_voter || log.has_lost_state)
+            let should_vote = !self.topology.is_standby(status.id);
+            let has_role = matches!(
+                &log.voters[..],
+                [voters] if voters.contains(&status.id.raft_id()) == should_vote
+            );
+            if self.plan.forced_shards.contains(&status.shard) && (!has_role || log.has_lost_state)
             {
                 return Err(Error::Unfinished(format!("{address} has not caught up")));
             }

@@ -8,7 +8,7 @@ use quoris_diagnostics::view::{format_slots, slots_in};
 use quoris_topology::migration::Phase;
 use quoris_topology::recovery::protocol::GroupKind;
 use quoris_topology::recovery::{Fence, PoisonCommand};
-use quoris_topology::{Migration, Node, NodeId, Shard, ShardId, Slot, SlotSet, Topology};
+use quoris_topology::{Migration, Node, NodeId, Shard, ShardId, Site, Slot, SlotSet, Topology};
 
 use crate::{Error, Survivor};
 
@@ -29,6 +29,11 @@ pub struct Plan {
     pub risks: Vec<String>,
     /// The new generation and all lost nodes. `None` if no quorum has to be restored.
     pub fence: Option<Fence>,
+    /// The standby site that becomes the primary one.
+    pub promoted_site: Option<Site>,
+    /// In a promotion, the Unix time in milliseconds up to which each shard has all its writes.
+    /// Shards that an interrupted run has continued are missing.
+    pub last_writes_ms: BTreeMap<ShardId, u64>,
     /// The slots of the shards that have no survivor with data.
     pub lost_slots: SlotSet,
     /// Whether some survivors cannot reach each other.
@@ -82,10 +87,11 @@ pub(crate) fn newest_topology(survivors: &[Survivor]) -> Result<Topology, Error>
 }
 
 impl Plan {
-    /// `name` gives the recorded client address of a node.
+    /// `site` is to be the primary site. `name` gives the recorded client address of a node.
     pub(crate) fn new(
         survivors: &[Survivor],
         topology: &Topology,
+        site: Option<&Site>,
         observations: &Observations,
         name: impl Fn(&Node) -> String,
     ) -> Result<Plan, Error> {
@@ -98,11 +104,17 @@ impl Plan {
             observations.answering.contains(&node.id)
                 || observations.peers.values().any(|peers| peers.contains(&node.id))
         };
-        let running: Vec<String> =
-            missing.iter().filter(is_running).map(|node| name(node)).collect();
+        let promoted_site = site.filter(|site| *site != topology.primary_site()).cloned();
+        let is_deposed = |node: &Node| promoted_site.is_some() && !topology.is_standby(node.id);
+        let (deposed, running): (Vec<&Node>, Vec<_>) =
+            missing.iter().filter(is_running).partition(|node| is_deposed(node));
+        let [deposed, running] =
+            [deposed, running].map(|nodes| nodes.into_iter().map(&name).collect::<Vec<_>>());
+        let mut lost: BTreeSet<_> =
+            topology.nodes().filter(|node| is_deposed(node)).map(|node| node.id).collect();
 
-        let mut plan =
-            Plan { known: topology.nodes().map(|node| node.id).collect(), ..Plan::default() };
+        let known = topology.nodes().map(|node| node.id).collect();
+        let mut plan = Plan { promoted_site, known, ..Plan::default() };
         if !running.is_empty() {
             return Err(Error::Refused(format!(
                 "a member that is not named may be declared lost, but these still answer; name \
@@ -114,7 +126,7 @@ impl Plan {
         if plan.reconnects {
             plan.steps.push("the nodes are reconnected at their current addresses".to_owned());
         }
-        let mut lost = BTreeSet::new();
+        plan.add_promotion(topology, &deposed);
         let remaining = in_shards_with_data(survivors)?;
         if plan.add_group("the topology group", GroupKind::Topology, &remaining)? {
             lost.extend(missing.iter().map(|node| node.id));
@@ -133,15 +145,7 @@ impl Plan {
             plan.add_fence(fence, topology, name);
         }
         let unskippable = plan.add_skips(survivors);
-        let keeps_writes =
-            plan.forced_shards.is_empty() && plan.lost_slots.is_empty() && plan.skips.is_empty();
-        if topology.shards().len() > 1 && !keeps_writes {
-            plan.risks.push(
-                "parts of transactions across shards: the other parts remain, so \
-                 a value that was being moved or renamed can be missing or duplicated"
-                    .to_owned(),
-            );
-        }
+        plan.add_partial_losses(survivors, topology);
         match unskippable {
             Some(reason) if plan.steps.is_empty() => Err(Error::Refused(reason)),
             None if plan.steps.is_empty() => Err(Error::NothingToRecover),
@@ -149,6 +153,35 @@ impl Plan {
                 plan.risks.extend(unskippable);
                 Ok(plan)
             }
+        }
+    }
+
+    /// `deposed` are the addresses of the nodes of the primary site that still answer.
+    fn add_promotion(&mut self, topology: &Topology, deposed: &[String]) {
+        let Some(site) = &self.promoted_site else { return };
+        let previous = topology.primary_site();
+        self.steps.push(format!("site {site} replaces site {previous} as the primary site"));
+        if !deposed.is_empty() {
+            self.risks.push(format!(
+                "the writes of the running site {previous} until it is fenced. `cluster-cli site \
+                 switch` loses none, if it still works: {} still answer",
+                deposed.join(" ")
+            ));
+        }
+    }
+
+    /// Reports what follows from shards that lose different writes.
+    fn add_partial_losses(&mut self, survivors: &[Survivor], topology: &Topology) {
+        let keeps_writes =
+            self.forced_shards.is_empty() && self.lost_slots.is_empty() && self.skips.is_empty();
+        if self.promoted_site.is_some() {
+            self.add_missing_writes(survivors, topology);
+        } else if topology.shards().len() > 1 && !keeps_writes {
+            self.risks.push(
+                "parts of transactions across shards: the other parts remain, so \
+                 a value that was being moved or renamed can be missing or duplicated"
+                    .to_owned(),
+            );
         }
     }
 
@@ -169,17 +202,24 @@ impl Plan {
                 format_slots(&slots)
             ));
             self.lost_slots.insert_all(&slots_in(&slots).collect());
-            return Ok(shard.members.clone());
+            return Ok(shard.replicas().collect());
         }
         if !self.add_group(label, GroupKind::Shard, &members)? {
             return Ok(Vec::new());
         }
         self.forced_shards.insert(shard.id);
+        let site = self.promoted_site.as_ref().unwrap_or(topology.primary_site());
+        if topology.replicas_in(shard, site).all(|id| members.iter().all(|it| it.status.id != id)) {
+            self.steps.push(format!(
+                "{label} has no survivor in site {site}, so its standbys become part of that site"
+            ));
+        }
         let jobs = topology.finished_migrations().iter().filter(|job| job.phase == Phase::Moved);
         let received = jobs.filter(|job| job.to == shard.id).flat_map(Migration::slots);
         let is_owned = |slot: &Slot| topology.shard_of(*slot).is_some_and(|it| it.id == shard.id);
         let received: Vec<_> = received.filter(is_owned).collect::<SlotSet>().ranges().collect();
-        if !received.is_empty() {
+        // The source of a migration keeps the keys until the standbys of the target have them.
+        if !received.is_empty() && self.promoted_site.is_none() {
             self.risks.push(format!(
                 "slots {}, if that node has missed their migration to {label}; the recovery then \
                  needs --backup or --empty",
@@ -187,7 +227,7 @@ impl Plan {
             ));
         }
         let is_missing = |id: &NodeId| members.iter().all(|member| member.status.id != *id);
-        Ok(shard.members.iter().copied().filter(is_missing).collect())
+        Ok(shard.replicas().filter(is_missing).collect())
     }
 
     /// Plans to force a group if it needs that, and returns whether it does.
@@ -215,7 +255,10 @@ impl Plan {
             GroupKind::Topology => "changes of users, functions, indexes and membership in",
         };
         let damage = if log.has_lost_state { ", or has lost with part of its files" } else { "" };
-        self.risks.push(format!("{contents} {label} that {address} has not received{damage}"));
+        // A promotion reports the time of each shard's last write instead.
+        if self.promoted_site.is_none() || group == GroupKind::Topology || log.has_lost_state {
+            self.risks.push(format!("{contents} {label} that {address} has not received{damage}"));
+        }
         Ok(true)
     }
 
@@ -351,7 +394,7 @@ pub(crate) fn disconnected_pairs<'a>(
 #[cfg(test)]
 mod tests {
     use quoris_topology::ClusterId;
-    use quoris_topology::recovery::protocol::{LogStatus, NodeStatus};
+    use quoris_topology::recovery::protocol::{AppliedState, LogStatus, NodeStatus};
     use quoris_types::LogIndex;
     use quoris_types::Term;
 
@@ -380,6 +423,7 @@ mod tests {
             },
             topology_log: LogStatus::default(),
             poison: None,
+            applied: AppliedState::default(),
         };
         Survivor { address: number.to_string(), status }
     }

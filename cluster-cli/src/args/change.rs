@@ -25,7 +25,7 @@ pub struct ChangeOptions {
     pub node: Endpoint,
     #[command(flatten)]
     pub confirmation: ConfirmOptions,
-    /// Return as soon as the operation has started; follow migrations with `jobs watch`
+    /// Return as soon as the operation has started; `status` and `jobs watch` show its progress
     #[arg(long)]
     pub detach: bool,
     #[command(flatten)]
@@ -231,6 +231,9 @@ pub struct Operate {
     /// Followers per shard: 0, 2 or 4
     #[arg(long, value_name = "N", default_value_t = 2)]
     pub replicas: usize,
+    /// Never create a cluster: the nodes are for `site add`, and are managed while their site is primary
+    #[arg(long)]
+    pub standby: bool,
     /// Exit when there is nothing left to do; fail unless the cluster is then healthy
     #[arg(long)]
     pub once: bool,

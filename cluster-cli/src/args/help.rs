@@ -8,7 +8,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Membership", &["add-node", "remove-node", "replace-node", "add-shard", "remove-shard"]),
     ("Slot", &["reshard", "rebalance", "colocate", "jobs"]),
     ("Maintenance", &["failover", "drain", "config", "feed", "rotate-secret", "upgrade"]),
-    ("Backup and recovery", &["backup", "restore", "recover", "repair"]),
+    ("Backup and recovery", &["backup", "restore", "recover", "repair", "site"]),
     ("Redis migration", &["import", "export", "compare"]),
     ("Shell", &["completions", "man"]),
 ];

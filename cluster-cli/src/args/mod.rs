@@ -12,6 +12,7 @@ mod password;
 mod recover;
 mod repository;
 pub mod selection;
+mod site;
 mod time;
 
 use std::{env, ffi::OsString, path::PathBuf, time::Duration};
@@ -38,6 +39,7 @@ pub use self::node::{DEFAULT_NODE, NodeRole};
 use self::password::{CLUSTER, Password};
 pub use self::recover::Recover;
 pub use self::repository::{ListBackups, Location, PullBackup, PushBackup};
+pub use self::site::{AddSite, ChangeSite, SiteCommand};
 use self::{selection::Selection, time::TimeSpec};
 use crate::endpoint::Endpoint;
 
@@ -227,6 +229,11 @@ pub enum Command {
     // As for `operate`.
     #[command(override_usage = "cluster-cli recover [OPTIONS] <HOST:PORT>...")]
     Recover(Recover),
+    /// Keep a standby in another region, and switch to it or promote it
+    Site {
+        #[command(subcommand)]
+        command: SiteCommand,
+    },
     /// Repair a stopped node's data directory from the other replicas of its shard
     Repair(Repair),
     /// Inspect cluster events and AOF segments

@@ -9,7 +9,7 @@ use reqwest::Url;
 
 use super::{
     ArgError, BackupCommand, Cli, Command, ConfigCommand, JobsCommand, LogCommand, Side,
-    UpgradeCommand,
+    SiteCommand, UpgradeCommand,
 };
 use crate::{address::Address, endpoint::Endpoint};
 
@@ -120,6 +120,7 @@ impl Command {
             Self::Create(args) => return Some((Target, &mut args.nodes)),
             Self::Drain(args) => return Some((Target, &mut args.nodes)),
             Self::Recover(args) => return Some((Target, &mut args.nodes)),
+            Self::Site { command } => return Some(command.nodes_mut()),
             Self::Failover(args) => (Target, &mut args.node),
             Self::Restore(args) => (destination(args.replace), &mut args.node),
             Self::Import(args) => {
@@ -179,6 +180,8 @@ impl Command {
             Self::AddShard(args) => &mut args.nodes,
             Self::ReplaceNode(args) => slice::from_mut(&mut args.new),
             Self::Recover(args) => &mut args.new_shard,
+            Self::Site { command: SiteCommand::Add(args) } => &mut args.nodes,
+            Self::Site { command: SiteCommand::Promote(args) } => &mut args.recover.new_shard,
             _ => &mut [],
         }
     }

@@ -96,7 +96,7 @@ impl SlotHistory {
             match name {
                 "served" => _ = self.served.insert(attempt.clone()),
                 "staged" => _ = self.staged.insert(attempt.clone()),
-                "sealed" | "dropped" => {}
+                "sealed" | "retained" | "dropped" => {}
                 _ => return None,
             }
             for range in fields {
@@ -104,7 +104,9 @@ impl SlotHistory {
                     let state = &mut self.slots[slot.index()];
                     *state = match (name, &*state) {
                         ("served", SlotState::Served(_))
-                        | ("staged" | "dropped", SlotState::HandedOver { .. }) => continue,
+                        | ("staged" | "retained" | "dropped", SlotState::HandedOver { .. }) => {
+                            continue;
+                        }
                         ("served", _) if is_restoring => continue,
                         ("served", _) => SlotState::Served(LogIndex(time_ms)),
                         ("sealed", _) => SlotState::Sealed(attempt.clone()),

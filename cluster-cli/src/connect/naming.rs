@@ -28,7 +28,7 @@ impl ResolveName for View {
                 name.starts_with(shard_letter(*index))
             } else {
                 matches_id(name, &shard.id)
-                    || shard.members.iter().any(|member| matches_member(name, member))
+                    || shard.replicas().any(|member| matches_member(name, member))
             }
         };
         let mut found = self.shards.iter().enumerate().filter(is_named);

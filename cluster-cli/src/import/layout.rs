@@ -289,12 +289,12 @@ async fn query_server(
     } else if server.info.is_quoris() {
         server.colocation = colocate::fetch_rules(&mut connection).await?;
         for shard in connection.view().await?.shards {
-            if shard.members.iter().any(|member| member.id == server.node_id) {
+            if shard.replicas().any(|member| member.id == server.node_id) {
                 server.slots.clone_from(&shard.slots);
             }
             server
                 .peers
-                .extend(shard.members.iter().map(|member| (member.id.clone(), member.endpoint())));
+                .extend(shard.replicas().map(|member| (member.id.clone(), member.endpoint())));
             server.assigned_slots.extend(shard.slots);
         }
     } else {

@@ -284,10 +284,17 @@ async fn fetch_view(address: &Endpoint, connector: &Connector) -> CliResult<View
         shard: server.identity().shard.clone(),
         address: address.address().clone(),
         zone: String::new(),
+        site: quoris_topology::Site::default(),
+        is_standby: false,
         role: Role::Leader,
         offset: 0,
     };
-    let shard = Shard { id: String::new(), slots: vec![SlotRange::ALL], members: vec![member] };
+    let shard = Shard {
+        id: String::new(),
+        slots: vec![SlotRange::ALL],
+        members: vec![member],
+        standbys: Vec::new(),
+    };
     Ok(View { shards: vec![shard] })
 }
 

@@ -86,16 +86,17 @@ pub fn summary_line(status: &ClusterStatus, findings: &[Finding]) -> String {
 }
 
 fn shard_rows(index: usize, shard: &Shard, status: &ClusterStatus) -> Vec<Vec<String>> {
-    let mut members: Vec<_> = shard.members.iter().collect();
-    members.sort_by_key(|member| member.role);
+    let mut members: Vec<_> = shard.replicas().collect();
+    members.sort_by_key(|member| (member.role, member.is_standby, &member.site));
     let row = |(position, node): (usize, &MemberStatus)| {
         let is_first = position == 0;
         let name = if is_first { shard_letter(index).to_string() } else { String::new() };
         let slots = if is_first { format_shard_slots(shard) } else { String::new() };
         let member = &node.member;
         let role = match member.role {
-            Role::Leader => "leader",
-            Role::Follower => "follower",
+            Role::Leader => "leader".to_owned(),
+            Role::Follower if member.is_standby => format!("standby ({})", member.site),
+            Role::Follower => "follower".to_owned(),
         };
         let lag = status.lag(member).map_or_else(String::new, format_count);
         let (keys, memory) = match &node.report {
@@ -103,7 +104,7 @@ fn shard_rows(index: usize, shard: &Shard, status: &ClusterStatus) -> Vec<Vec<St
             Err(_) => ("-".into(), "-".into()),
         };
         let health = health_label(node, status).into();
-        vec![name, slots, member.address.to_string(), role.into(), health, lag, keys, memory]
+        vec![name, slots, member.address.to_string(), role, health, lag, keys, memory]
     };
     members.iter().filter_map(|member| status.node(&member.id)).enumerate().map(row).collect()
 }

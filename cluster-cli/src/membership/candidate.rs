@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use quoris_topology::{Address as TopologyAddress, NodeId};
+use quoris_types::ReplyCode;
 use quoris_types::version::{FIRST, check_oldest};
 use tokio::time::{Instant, sleep};
 
@@ -43,6 +44,23 @@ pub async fn retry_while_restarting<T>(attempt: impl AsyncFn() -> CliResult<T>) 
         }
         sleep(RESTART_POLL_INTERVAL).await;
     }
+}
+
+/// Erases a removed node, and waits until it is back as an empty one.
+pub async fn reset_node(node: &Endpoint, connector: &Connector, timeout: Duration) -> CliResult {
+    let open = async || Connection::open(node, connector).await;
+    retry_while_restarting(open).await?.call_with_timeout(&["CLUSTER", "RESET"], timeout).await?;
+    let deadline = Instant::now() + timeout;
+    let inspect = async || inspect_node(&Endpoint::seed(node.address().clone()), connector).await;
+    while !inspect().await.is_ok_and(|it| it.is_empty() && !it.has_joined()) {
+        if Instant::now() >= deadline {
+            return Err(CliError::unfinished(format!(
+                "{node} did not come back after CLUSTER RESET; see its log"
+            )));
+        }
+        sleep(RESTART_POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// The inspected state of a node that is to form or join a cluster.
@@ -151,7 +169,15 @@ pub async fn inspect_joining(
     connector: &Connector,
     cluster: &View,
 ) -> CliResult<Vec<NewNode>> {
-    let new_nodes = inspect_all(nodes, connector).await?;
+    let new_nodes = inspect_all(nodes, connector).await.map_err(|error| {
+        let advice =
+            "to reuse it, erase it with CLUSTER RESET, or its site with `cluster-cli site remove`";
+        if error.has_code(ReplyCode::NodeRemoved) {
+            CliError::aborted(format!("{error}; {advice}"))
+        } else {
+            error
+        }
+    })?;
     unique_ids(&new_nodes)?;
     for new_node in &new_nodes {
         if cluster.shard_index_of(&new_node.candidate.id.to_string()).is_some() {

@@ -11,7 +11,7 @@ use crate::{
     },
     endpoint::Endpoint,
     error::CliResult,
-    view::{Member, View},
+    view::{Member, Site, View},
 };
 
 pub const COMMAND: [&str; 2] = ["CLUSTER", "DEPARTURES"];
@@ -23,11 +23,13 @@ pub struct DepartingNode {
     pub address: Address,
     /// The ID of its shard.
     pub shard: String,
+    pub site: Site,
 }
 
 impl DepartingNode {
     pub fn from_member(member: &Member) -> Self {
-        Self { id: member.id.clone(), address: member.address.clone(), shard: member.shard.clone() }
+        let Member { id, address, shard, site, .. } = member.clone();
+        Self { id, address, shard, site }
     }
 
     pub fn endpoint(&self) -> Endpoint {
@@ -53,8 +55,9 @@ impl Departure {
         let host =
             text("endpoint").filter(|host| !host.is_empty() && host != "?").or(text("ip"))?;
         let address = Address::new(&host, text("port")?.parse().ok()?);
+        let site = text("site").and_then(|site| site.parse().ok()).unwrap_or_default();
         Some(Self {
-            node: DepartingNode { id: text("id")?, address, shard: text("shard")? },
+            node: DepartingNode { id: text("id")?, address, shard: text("shard")?, site },
             shard_index: text("shard-position")?.parse().ok()?,
             successor: text("successor")?,
             is_raft_member: text("raft-member")? != "0",

@@ -27,7 +27,7 @@ use crate::{
     },
     table::format_count,
     terminal::Progress,
-    view::{Shard, View},
+    view::{Shard, Site, View},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,6 +40,8 @@ const INVITE_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum JoinTarget<'a> {
     /// The existing shard with this ID.
     Shard(&'a str),
+    /// The existing shard with this ID, as a standby in this site.
+    Standby(&'a str, &'a Site),
     /// A new shard, with this node as its first member.
     NewShard,
 }
@@ -102,6 +104,7 @@ pub async fn deliver_invitation(
     let mut command = vec!["CLUSTER", "INVITE", &id, &address.host, &port, &bus_port];
     match target {
         JoinTarget::Shard(shard) => command.extend(["SHARD", shard]),
+        JoinTarget::Standby(shard, site) => command.extend(["SHARD", shard, "SITE", site.as_str()]),
         JoinTarget::NewShard => command.push("NEWSHARD"),
     }
     let tls_port = address.tls_port.to_string();
@@ -131,7 +134,7 @@ async fn try_deliver(client: &mut Client, node: &NewNode, invite_command: &[&str
     send_sealed_plan(&mut new_node, &invitation.text().unwrap_or_default()).await
 }
 
-/// Waits until all these nodes have caught up and vote in their shards.
+/// Waits until all these nodes have caught up and, unless they are standbys, vote in their shards.
 pub async fn wait_until_joined(
     client: &mut Client,
     nodes: &[NewNode],
@@ -217,7 +220,7 @@ fn is_fully_joined(status: &ClusterStatus, id: &str) -> bool {
         // A current topology implies that the node has the cluster's users.
         let has_current_topology = report.epoch() >= status.epoch();
         Some(
-            votes
+            (votes || status.node(id)?.member.is_standby)
                 && has_current_topology
                 && expected? == actual?
                 && info_number(&report.server_info, "loading") != Some(1)

@@ -1,5 +1,5 @@
 //! Commands that change members and leaders: `create`, `add-node`, `remove-node`, `replace-node`,
-//! `add-shard`, `remove-shard`, `failover` and `drain`.
+//! `add-shard`, `remove-shard`, `site`, `failover` and `drain`.
 //!
 //! Each command validates all of its arguments before it changes anything, and derives its steps
 //! from the current state of the cluster, so that it can be interrupted at any point and rerun.
@@ -16,6 +16,7 @@ mod plan;
 mod replace;
 mod shards;
 pub mod siblings;
+pub mod sites;
 
 use std::collections::BTreeMap;
 
@@ -44,7 +45,7 @@ use crate::{
     membership::candidate::{JoinState, NewNode, inspect_joining, retry_while_restarting},
     table::pluralize,
     terminal::{Progress, confirm, eprint_line, print_line},
-    view::{Member, View},
+    view::{Member, Site, View},
 };
 
 /// Runs `add-node`.
@@ -53,6 +54,9 @@ pub async fn add_node(args: &AddNode, connector: &Connector) -> CliResult {
     let mut client = connect(options, connector).await?;
     let view = client.view().await?;
     let nodes = inspect_joining(&args.nodes, client.connector(), &view).await?;
+    nodes
+        .iter()
+        .try_for_each(|node| require_not_in_other_site(node, &view.primary_site(), &view))?;
     // A node that an earlier, interrupted run has added keeps its shard.
     let current_shard = |node: &NewNode| view.shard_index_of(&node.id());
     let shard_indexes = if let Some(shard) = &args.shard {
@@ -60,7 +64,7 @@ pub async fn add_node(args: &AddNode, connector: &Connector) -> CliResult {
         nodes.iter().try_for_each(|node| require_not_in_other_shard(node, index, &view))?;
         vec![index; nodes.len()]
     } else {
-        let chosen = nodes.iter().zip(choose_shards(&nodes, &view));
+        let chosen = nodes.iter().zip(choose_shards(&nodes, &view, &view.primary_site()));
         chosen.map(|(node, placement)| current_shard(node).unwrap_or(placement)).collect()
     };
     let mut plan = ChangePlan::default();
@@ -112,7 +116,9 @@ pub async fn remove_node(args: &RemoveNode, connector: &Connector) -> CliResult 
     let mut leaving: BTreeMap<usize, usize> = BTreeMap::new();
     for node in &nodes {
         if let Some(shard_index) = view.shard_index_of(&node.id) {
-            *leaving.entry(shard_index).or_default() += 1;
+            if view.shards[shard_index].members.iter().any(|member| member.id == node.id) {
+                *leaving.entry(shard_index).or_default() += 1;
+            }
             plan.add_step(format!(
                 "{} leaves shard {} permanently",
                 node.address,
@@ -163,6 +169,17 @@ fn require_not_in_other_shard(node: &NewNode, target_index: usize, view: &View) 
     }
 }
 
+/// Rejects a node that is already in a site other than `site`.
+fn require_not_in_other_site(node: &NewNode, site: &Site, view: &View) -> CliResult {
+    match view.members().find(|member| member.id == node.id() && member.site != *site) {
+        Some(member) => Err(CliError::aborted(format!(
+            "{} is in site {} and cannot join site {site}; specify an empty node",
+            node.address, member.site
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Connects through `--node`, even if an earlier run of the command has removed that node.
 async fn connect(options: &ChangeOptions, connector: &Connector) -> CliResult<Client> {
     let mut seed = retry_while_restarting(async || {
@@ -196,9 +213,9 @@ fn parse_node_line(line: &str) -> Option<Endpoint> {
     Some(Endpoint::joining(Address::new(host, port.parse().ok()?), id.to_owned()))
 }
 
-/// Chooses a shard for each node: the smallest first, spreading hosts and zones. Nodes that joined
-/// in an earlier run do not count as members, so that a rerun makes the same choice.
-fn choose_shards(nodes: &[NewNode], view: &View) -> Vec<usize> {
+/// Chooses a shard for each node: the smallest in `site` first, spreading hosts and zones. Nodes that
+/// joined in an earlier run do not count as members, so that a rerun makes the same choice.
+fn choose_shards(nodes: &[NewNode], view: &View, site: &Site) -> Vec<usize> {
     let domain_of_member = |member: &Member| FailureDomain {
         host: member.address.host.clone(),
         zone: member.zone.clone(),
@@ -207,7 +224,7 @@ fn choose_shards(nodes: &[NewNode], view: &View) -> Vec<usize> {
     let domains = view
         .shards
         .iter()
-        .map(|shard| shard.members.iter().filter(is_existing).map(domain_of_member));
+        .map(|shard| shard.replicas_in(site).filter(is_existing).map(domain_of_member));
     let shards: Vec<Vec<FailureDomain>> = domains.map(Iterator::collect).collect();
     place_nodes(&nodes.iter().map(failure_domain).collect::<Vec<_>>(), &shards)
 }

@@ -10,8 +10,8 @@ use quoris_topology::SHARD_MEMBERS_MAX;
 
 use super::{
     ChangePlan, DepartingNode, Departures, JoinTarget, connect, forget_nodes, invite,
-    join::wait_until_ready_to_replace, print_done, require_not_in_other_shard, resolve_departing,
-    wait_unless_detached,
+    join::wait_until_ready_to_replace, print_done, require_not_in_other_shard,
+    require_not_in_other_site, resolve_departing, wait_unless_detached,
 };
 use crate::{
     args::ReplaceNode,
@@ -46,7 +46,8 @@ pub async fn replace_node(args: &ReplaceNode, connector: &Connector) -> CliResul
     if !is_new_member {
         require_quorum(&mut client, shard_index, &view).await?;
     }
-    let is_full = shard.members.len() >= SHARD_MEMBERS_MAX && !is_new_member;
+    require_not_in_other_site(new, &old.site, &view)?;
+    let is_full = shard.replicas_in(&old.site).count() >= SHARD_MEMBERS_MAX && !is_new_member;
     if is_full && !is_old_member {
         return Err(CliError::aborted(format!(
             "shard {} already has the maximum number of nodes",
@@ -72,7 +73,12 @@ pub async fn replace_node(args: &ReplaceNode, connector: &Connector) -> CliResul
     if is_full {
         forget_nodes(&mut client, leaving, timeout, options).await?;
     }
-    invite(&mut client, new, JoinTarget::Shard(&shard.id)).await?;
+    let target = if old.site == view.primary_site() {
+        JoinTarget::Shard(&shard.id)
+    } else {
+        JoinTarget::Standby(&shard.id, &old.site)
+    };
+    invite(&mut client, new, target).await?;
     // If NEW has the address of OLD, then OLD is gone and has no vote to keep in the meantime.
     let keeps_old = is_old_member && !is_full && old.address != new.address;
     if keeps_old && options.detach {

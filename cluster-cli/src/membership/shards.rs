@@ -7,7 +7,7 @@ use quoris_types::colocation::Scope;
 use super::{
     ChangePlan, DepartingNode, Departures, JoinTarget, colocation_penalty, connect, failure_domain,
     forget_nodes, invite, leave::require_delivered_records, print_done, print_removed,
-    require_not_in_other_shard, wait_unless_detached, wait_until_joined,
+    require_not_in_other_shard, sites, wait_unless_detached, wait_until_joined,
 };
 use crate::{
     args::{AddShard, ChangeOptions, RemoveShard},
@@ -33,7 +33,7 @@ use crate::{
     },
     table::pluralize,
     terminal::Progress,
-    view::{Member, Owners, Role, Shard, View},
+    view::{Member, Owners, Role, Shard, Site, View},
 };
 
 /// The tolerated deviation from an even share of the slots, as a fraction.
@@ -97,6 +97,13 @@ pub async fn add_shard(args: &AddShard, connector: &Connector) -> CliResult {
     }
     if colocation_penalty(&nodes.iter().map(failure_domain).collect::<Vec<_>>()) > 0 {
         plan.notes.push("some of these nodes share a host or zone, and would fail together".into());
+    }
+    if let Some(standby) = view.members().find(|member| member.is_standby) {
+        plan.notes.push(format!(
+            "site {0} lacks the keys of this shard until `cluster-cli site add {0}` has given it \
+             nodes; to avoid that, use --empty, and `rebalance` afterwards",
+            standby.site
+        ));
     }
     if !plan.confirm(options)? {
         return Ok(());
@@ -231,11 +238,13 @@ fn planned_shard(nodes: &[NewNode]) -> Shard {
         shard: String::new(),
         address: node.address.clone(),
         zone: node.zone.clone(),
+        site: Site::default(),
+        is_standby: false,
         role: if position == 0 { Role::Leader } else { Role::Follower },
         offset: 0,
     };
     let members = nodes.iter().enumerate().map(member).collect();
-    Shard { id: String::new(), slots: Vec::new(), members }
+    Shard { id: String::new(), slots: Vec::new(), members, standbys: Vec::new() }
 }
 
 /// Runs `remove-shard`.
@@ -259,8 +268,8 @@ pub async fn remove_shard(args: &RemoveShard, connector: &Connector) -> CliResul
             plan.add_step(describe(&view, &moves));
         }
         // The leader is removed last, because it removes the others from the Raft group.
-        let mut members: Vec<&Member> = view.shards[index].members.iter().collect();
-        members.sort_by_key(|member| std::cmp::Reverse(member.role));
+        let mut members: Vec<&Member> = view.shards[index].replicas().collect();
+        members.sort_by_key(|member| std::cmp::Reverse((member.is_standby, member.role)));
         let size = pluralize(members.len() as u64, "node");
         plan.add_step(format!(
             "then the {size} of shard {} leave the cluster permanently",
@@ -280,6 +289,7 @@ pub async fn remove_shard(args: &RemoveShard, connector: &Connector) -> CliResul
     if options.detach {
         return Ok(());
     }
+    sites::wait_for_release(&mut client, args.timeout).await?;
     require_delivered_records(&mut client, &id).await?;
     forget_nodes(&mut client, &nodes, args.timeout, options).await?;
     let is_new =

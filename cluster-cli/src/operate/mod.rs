@@ -32,13 +32,13 @@ use crate::{
     inspect::check::require_healthy,
     membership::{
         self,
-        candidate::{self, NewNode},
+        candidate::{self, NewNode, reset_node},
         create,
     },
     slots::reshard,
     system::ShutdownSignals,
     terminal::{Progress, eprint_line},
-    view::View,
+    view::{Member, View},
 };
 
 /// The timeouts for a step that transfers no data and for one that does.
@@ -159,7 +159,16 @@ impl Controller<'_> {
         // Nodes come and go at these addresses, so an identity holds for one step only.
         let nodes: Vec<Endpoint> = self.args.nodes.iter().cloned().map(Endpoint::seed).collect();
         let connector = self.connector;
-        let (observed, view) = observe(&nodes, connector).await?;
+        let (observed, mut view) = observe(&nodes, connector).await?;
+        // The controller manages only the primary site.
+        let is_listed_standby = |it: &&Member| it.is_standby && is_desired(it, &observed);
+        if let Some(standby) = view.iter().flat_map(View::members).find(is_listed_standby) {
+            return Ok(Some(IdleReason::Done(format!("site {} is a standby", standby.site))));
+        }
+        if self.args.standby && view.is_none() {
+            return Ok(Some(IdleReason::Done("waiting for `cluster-cli site add`".into())));
+        }
+        view.iter_mut().for_each(View::remove_standbys);
         if let Some(conflict) = cluster_conflict(&observed, &nodes) {
             return Ok(Some(IdleReason::Blocked(conflict)));
         }
@@ -204,7 +213,7 @@ impl Controller<'_> {
             view.is_some_and(|view| view.members().all(|member| is_desired(member, &observed)));
         let idle = match wait_reason {
             Some(reason) if !has_only_intended_members => IdleReason::Blocked(reason),
-            waiting => match require_healthy(&diagnostics::collect(seed, connector).await?) {
+            waiting => match require_healthy(&primary_status(seed, connector).await?) {
                 Ok(()) => IdleReason::Done(
                     waiting.unwrap_or("the cluster is in the desired state".into()),
                 ),
@@ -227,6 +236,15 @@ fn is_unseen(address: &Address, observed: &[ObservedNode], view: Option<&View>) 
     };
     observed.iter().any(is_absent)
         && view.is_none_or(|view| view.members().all(|member| member.address != *address))
+}
+
+async fn primary_status(
+    seed: &Endpoint,
+    connector: &Connector,
+) -> CliResult<diagnostics::ClusterStatus> {
+    let mut status = diagnostics::collect(seed, connector).await?;
+    status.remove_standbys();
+    Ok(status)
 }
 
 /// A recovery adds and removes nodes itself, so the topology is not final until it is complete.
@@ -312,26 +330,6 @@ async fn was_removed(node: &Endpoint, connector: &Connector) -> bool {
     reply.is_err_and(|error| error.has_code(ReplyCode::NodeRemoved))
 }
 
-/// Resets a removed node and waits until it is back as an empty node.
-async fn reset_node(node: &Endpoint, connector: &Connector) -> CliResult {
-    let mut connection = Connection::open(node, connector).await?;
-    connection.call_with_timeout(&["CLUSTER", "RESET"], STEP_TIMEOUT).await?;
-    let deadline = Instant::now() + STEP_TIMEOUT;
-    let mut backoff = retry::backoff();
-    while !matches!(
-        observe_node(&Endpoint::seed(node.address().clone()), connector).await,
-        Ok(NodeState::Empty(_) | NodeState::NoRequireJoin)
-    ) {
-        if Instant::now() >= deadline {
-            return Err(CliError::unfinished(format!(
-                "{node} did not come back after CLUSTER RESET; see its log"
-            )));
-        }
-        sleep(backoff.next_delay()).await;
-    }
-    Ok(())
-}
-
 /// Executes a step by running the corresponding subcommand.
 async fn execute(
     step: Step,
@@ -367,7 +365,7 @@ async fn execute(
         }
         Step::Reset(node) => {
             eprint_line(format_args!("{node} was removed from its cluster; resetting it"));
-            reset_node(&endpoint(&node), connector).await
+            reset_node(&endpoint(&node), connector, timeout).await
         }
         Step::Replace(old, new) => {
             let args = ReplaceNode { old, new: endpoint(&new), timeout: CATCH_UP_TIMEOUT, options };

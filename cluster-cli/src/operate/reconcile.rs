@@ -476,7 +476,7 @@ mod tests {
         fn add_shard(&mut self, addresses: &[Address]) {
             let id = format!("shard of {}", addresses[0]);
             let slots = healthy_view().shards.remove(0).slots;
-            self.view.shards.push(Shard { id, slots, members: Vec::new() });
+            self.view.shards.push(Shard { id, slots, members: Vec::new(), standbys: Vec::new() });
             for address in addresses {
                 self.join(self.view.shards.len() - 1, address);
             }

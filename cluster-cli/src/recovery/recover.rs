@@ -1,4 +1,4 @@
-//! `cluster-cli recover`: repairs a cluster after a disaster.
+//! `cluster-cli recover` and `site promote`: repair a cluster after a disaster.
 //!
 //! [`quoris_recovery`] has the procedure. This module adds the connections, the confirmation, and
 //! the restore of slots that no surviving shard has.
@@ -6,8 +6,10 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use quoris_recovery::{CallError, Error, Ownership, Recovery, Transport, select_members};
-use quoris_topology::{Node, ShardId};
+use quoris_recovery::{
+    CallError, Error, Ownership, Recovery, Transport, find_standbys, select_members,
+};
+use quoris_topology::{Node, Shard, ShardId, Site};
 use quoris_types::ReplyCode;
 use serde_json::json;
 
@@ -74,13 +76,11 @@ impl From<Error> for CliError {
     }
 }
 
-pub async fn run(args: &Recover, connector: &Connector) -> CliResult {
+/// With a `site`, promotes it.
+pub async fn run(args: &Recover, site: Option<&Site>, connector: &Connector) -> CliResult {
     let progress = RefCell::new(Progress::Quiet);
     let (transport, run) = (Connections { args, connector, progress: &progress }, random_bytes()?);
-    let mut survivors = args.nodes.clone();
-    if !args.only_named {
-        survivors.extend(surviving_siblings(&transport).await?);
-    }
+    let mut survivors = find_survivors(&transport, site).await?;
     // An interrupted run may have added the new nodes already.
     let joined = inspect_all(&args.new_shard, connector).await?.into_iter();
     for node in joined.filter(NewNode::has_joined).map(|node| Endpoint::seed(node.address)) {
@@ -89,15 +89,24 @@ pub async fn run(args: &Recover, connector: &Connector) -> CliResult {
         }
     }
     let addresses: Vec<String> = survivors.iter().map(ToString::to_string).collect();
+    let run = u64::from_le_bytes(run);
     let mut recovery =
-        Recovery::diagnose(transport, &addresses, u64::from_le_bytes(run), args.timeout).await?;
+        match (Recovery::diagnose(transport, &addresses, site, run, args.timeout).await, site) {
+            (Err(Error::NothingToRecover), Some(site)) => {
+                let text = format!("site {site} is already the primary site");
+                args.output.print(json!({ "steps": [], "may_be_lost": [] }), text);
+                return Ok(());
+            }
+            (result, _) => result?,
+        };
     let (mut steps, mut risks) = (recovery.plan().steps.clone(), recovery.plan().risks.clone());
     let lost_slots = recovery.plan().lost_slots.clone();
     let mut source = None;
     if !lost_slots.is_empty() {
         source = Some(SlotSource::open(args, &recovery, &lost_slots).await?);
     }
-    let new_nodes = inspect_new_shard(args, !lost_slots.is_empty(), connector).await?;
+    let new_nodes =
+        inspect_new_shard(args, &survivors[0], !lost_slots.is_empty(), connector).await?;
     if let Some(source) = &source {
         steps.push(source.describe(args, &lost_slots));
         risks.push(source.risk.clone());
@@ -111,7 +120,7 @@ pub async fn run(args: &Recover, connector: &Connector) -> CliResult {
     }
 
     progress.replace(Progress::new(args.output.json));
-    let result = execute(args, &mut recovery, source, &new_nodes, connector).await;
+    let result = execute(args, &survivors[0], &mut recovery, source, &new_nodes, connector).await;
     progress.replace(Progress::Quiet);
     let (restored_keys, warnings) = result.map_err(CliError::unfinished)?;
     risks.extend(warnings.iter().cloned());
@@ -127,10 +136,35 @@ pub async fn run(args: &Recover, connector: &Connector) -> CliResult {
         print_line(format_args!("restored {}", pluralize(count, "key")));
     }
     print_line("recovery complete: every shard and the topology group have a leader");
-    if recovery.plan().fence.is_some() {
+    if let Some(site) = &recovery.plan().promoted_site {
+        print_line(format_args!(
+            "site {site} is the primary site; move the clients to it, and stop the old one or let it \
+             reach this one, which fences it\nnext, erase the old site with `cluster-cli site remove`, and \
+             add a standby site with `cluster-cli site add`"
+        ));
+    } else if site.is_some() {
+        print_line("next, add a standby site with `cluster-cli site add` and take a backup");
+    } else if recovery.plan().fence.is_some() {
         print_line("next, replace the lost nodes with `cluster-cli add-node` and take a backup");
     }
     Ok(())
+}
+
+/// Returns the nodes that continue.
+async fn find_survivors(
+    transport: &Connections<'_>,
+    site: Option<&Site>,
+) -> CliResult<Vec<Endpoint>> {
+    let args = transport.args;
+    match site {
+        Some(site) => {
+            let seeds: Vec<String> = args.nodes.iter().map(ToString::to_string).collect();
+            let addresses = find_standbys(transport, &seeds, site, args.timeout).await?;
+            addresses.iter().map(|address| address.parse().map_err(CliError::aborted)).collect()
+        }
+        None if args.only_named => Ok(args.nodes.clone()),
+        None => Ok([args.nodes.clone(), surviving_siblings(transport).await?].concat()),
+    }
 }
 
 /// Returns the members that share a process with a named node, and are not named themselves.
@@ -186,13 +220,14 @@ fn show_plan(args: &Recover, steps: &[String], risks: &[String]) -> CliResult<bo
 /// Returns the number of restored keys, and the risks that only showed during the recovery.
 async fn execute(
     args: &Recover,
+    seed: &Endpoint,
     recovery: &mut Recovery<Connections<'_>>,
     source: Option<SlotSource>,
     new_nodes: &[NewNode],
     connector: &Connector,
 ) -> CliResult<(Option<u64>, Vec<String>)> {
     recovery.restore_quorums().await?;
-    let new_shard = form_shard(args, recovery, new_nodes, connector).await?;
+    let new_shard = form_shard(args, seed, recovery, new_nodes, connector).await?;
     let mut ownership = recovery.reconcile_slots().await?;
     let (mut restored_keys, mut warnings) = (None, Vec::new());
     if let Some(ownership) = &mut ownership {
@@ -214,7 +249,8 @@ async fn execute(
             };
             let shards = new_shard.map_or_else(|| recovery.surviving_shards(), |shard| vec![shard]);
             let counts =
-                restore_missing(args, recovery, ownership, &shards, source, connector).await?;
+                restore_missing(args, seed, recovery, ownership, &shards, source, connector)
+                    .await?;
             restored_keys = counts.map(|(restored, _)| restored);
             if let Some((_, evicted @ 1..)) = counts {
                 let keys = pluralize(evicted, "key");
@@ -313,6 +349,7 @@ impl SlotSource {
 /// Checks the nodes of `--new-shard` without changing them.
 async fn inspect_new_shard(
     args: &Recover,
+    seed: &Endpoint,
     has_lost_slots: bool,
     connector: &Connector,
 ) -> CliResult<Vec<NewNode>> {
@@ -322,13 +359,13 @@ async fn inspect_new_shard(
         1 | 3 | 5 => return Err(CliError::aborted("--new-shard was given, but no shard is lost")),
         _ => return Err(CliError::aborted("a shard must have 1, 3 or 5 nodes")),
     }
-    let mut survivor = Connection::open(&args.nodes[0], connector).await?;
+    let mut survivor = Connection::open(seed, connector).await?;
     let view = survivor.view().await?;
     let nodes = inspect_joining(&args.new_shard, connector, &view).await?;
     let info = diagnostics::parse_info(&survivor.call(&["INFO", "cluster", "persistence"]).await?);
     let version = diagnostics::info_number(&info, "quoris_cluster_version");
     nodes.iter().try_for_each(|node| node.require_version(version))?;
-    let archiving = info.contains_key(diagnostics::ARCHIVE_STATUS).then(|| args.nodes[0].address());
+    let archiving = info.contains_key(diagnostics::ARCHIVE_STATUS).then(|| seed.address());
     nodes.iter().try_for_each(|node| node.require_archive(archiving))?;
     require_same_persistence(nodes.iter().map(NewNode::address_and_persistence))?;
     let owns_slots =
@@ -345,12 +382,13 @@ async fn inspect_new_shard(
 /// Makes `nodes` a shard without slots, and returns its ID.
 async fn form_shard(
     args: &Recover,
+    seed: &Endpoint,
     recovery: &mut Recovery<Connections<'_>>,
     nodes: &[NewNode],
     connector: &Connector,
 ) -> CliResult<Option<ShardId>> {
     let Some((first, others)) = nodes.split_first() else { return Ok(None) };
-    let mut client = Client::open(&args.nodes[0], connector).await?;
+    let mut client = Client::open(seed, connector).await?;
     invite(&mut client, first, JoinTarget::NewShard).await?;
     let view =
         wait_until_joined(&mut client, &nodes[..1], args.timeout, &mut Progress::Quiet).await?;
@@ -368,6 +406,7 @@ async fn form_shard(
 /// and evicted keys, or `None` for `--empty`.
 async fn restore_missing(
     args: &Recover,
+    seed: &Endpoint,
     recovery: &Recovery<Connections<'_>>,
     ownership: &mut Ownership,
     shards: &[ShardId],
@@ -380,10 +419,9 @@ async fn restore_missing(
     for (shard, share) in shards.iter().zip(slots.chunks(slots.len().div_ceil(shards.len()))) {
         let slots: SlotSet = share.iter().copied().collect();
         recovery.assign_missing(ownership, *shard, &slots).await?;
-        let members =
-            recovery.topology().shard(*shard).into_iter().flat_map(|shard| &shard.members);
+        let members = recovery.topology().shard(*shard).into_iter().flat_map(Shard::replicas);
         let requests: BTreeMap<_, _> =
-            members.map(|node| (node.to_string(), recovery.begin_restore_request(*node))).collect();
+            members.map(|node| (node.to_string(), recovery.begin_restore_request(node))).collect();
         targets.push(RecoveryTarget { shard: shard.to_string(), slots, requests });
     }
     let Some(mut plan) = source.plan else { return Ok(None) };
@@ -394,8 +432,8 @@ async fn restore_missing(
         part.slots = slots.ranges().collect();
     }
     plan.parts.retain(|part| !part.slots.is_empty());
-    let status = diagnostics::collect(&args.nodes[0], connector).await?;
-    let mut writer = Writer::new(&args.nodes[0], connector.clone(), status.view.clone());
+    let status = diagnostics::collect(seed, connector).await?;
+    let mut writer = Writer::new(seed, connector.clone(), status.view.clone());
     writer.set_recovery_targets(targets);
     let mut progress = Progress::new(args.output.json);
     restore::load_keys(&plan.parts, &status, &mut writer, &mut progress).await.map(Some)

@@ -139,7 +139,9 @@ async fn set(args: &ConfigSet, connector: &Connector) -> CliResult {
         }
         nodes = connections.into_iter().collect::<CliResult<_>>()?;
     }
-    let addresses: Vec<_> = view.members().map(|member| &member.address).collect();
+    // A stored setting reaches the standbys later.
+    let members = view.members().filter(|it| !it.is_standby || destination != Destination::Cluster);
+    let addresses: Vec<_> = members.map(|member| &member.address).collect();
     let node_count = pluralize(addresses.len() as u64, "node");
     let settings: Vec<String> =
         redacted.iter().map(|(name, value)| format!("{name} {value}")).collect();

@@ -15,6 +15,10 @@ nodes: 1
 # Followers per shard, as in `cluster-cli create`: 0, 2 or 4. Two tolerate one failure, four tolerate two.
 replicas: 2
 
+# Leaves the pods empty, for `cluster-cli site add`, instead of creating a cluster. Needs an `auth.existingSecret` with the
+# values of the primary site. The pods of all sites must resolve and reach each other's DNS names.
+standby: false
+
 # The size of the StatefulSet, such as {pods: 3, nodes: 1}. Required with `helm template` and Argo CD, which cannot
 # detect a scale-in. To scale in, lower `pods` first, and `provisioned.pods` only after the controller has removed
 # the departing nodes from the cluster.
@@ -153,6 +157,8 @@ networkPolicy:
     - podSelector: {}
   # Further ports for those peers, such as a `sentinel-replica-port` set in `config`.
   extraClientPorts: []
+  # The pods of the other sites, which can reach the client ports and the cluster bus.
+  sites: []
   # Peers that can reach the admin port (metrics and dashboard). `kubectl port-forward` needs no entry.
   admin:
     - namespaceSelector: {}

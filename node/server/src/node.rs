@@ -496,9 +496,8 @@ async fn start_shard(
 fn recovery_instructions(server: &Server, dir: &Path) -> String {
     let cluster = server.shard.cluster();
     let (topology, node_id) = (cluster.view.topology(), cluster.view.local_id());
-    let members = topology.shard(cluster.view.shard_id()).map(|shard| &shard.members);
-    let peer_ids = members.into_iter().flatten().filter(|member| **member != node_id);
-    let peers = peer_ids.filter_map(|member| topology.node(*member));
+    let peers =
+        topology.nodes().filter(|node| node.shard == cluster.view.shard_id() && node.id != node_id);
     let peer_endpoints: Vec<_> =
         peers.map(|node| format!("{}:{}", node.host, node.client_port(false))).collect();
     if peer_endpoints.is_empty() {
@@ -520,7 +519,7 @@ fn group_options(server: &Server, log_options: LogOptions) -> GroupOptions {
     let shard = topology.shard(cluster.view.shard_id());
     GroupOptions {
         data_dir: config.dir().to_owned(),
-        has_replicas: shard.is_some_and(|shard| shard.members.len() > 1)
+        has_replicas: shard.is_some_and(|shard| shard.replicas().count() > 1)
             || cluster.membership.is_removed(),
         has_client_writes: Engine::has_client_writes,
         group: server.identity.shard_group(),

@@ -33,11 +33,11 @@ use crate::profile::ClusterSpec;
 use crate::random::Random;
 use crate::trace::Trace;
 
-const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-const RETRY_DELAY: Duration = Duration::from_millis(200);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A key of a lost shard.
-struct SavedKey {
+pub(super) struct SavedKey {
     slot: Slot,
     /// The commands that restore it.
     commands: [Vec<Vec<u8>>; 2],
@@ -208,14 +208,19 @@ pub(super) fn majority_of(nodes: &Nodes, shard: &str) -> Vec<usize> {
     statuses.into_iter().take(count).map(|(node, _)| node).collect()
 }
 
-struct Operator {
+pub(super) struct Operator {
     /// The client addresses of the survivors.
-    addresses: Vec<String>,
-    backup: Option<Vec<SavedKey>>,
-    trace: Trace,
+    pub(super) addresses: Vec<String>,
+    pub(super) backup: Option<Vec<SavedKey>>,
+    pub(super) trace: Trace,
 }
 
 impl Operator {
+    pub(super) fn log(&self, line: &str) {
+        self.trace
+            .add_line(turmoil::sim_elapsed().unwrap_or_default(), &format!("recover: {line}"));
+    }
+
     async fn recover_with_interruptions(&self, mut rng: Random) {
         loop {
             let limit = if rng.percent(50) { rng.millis(1, 1500) } else { Duration::MAX };
@@ -230,7 +235,8 @@ impl Operator {
     }
 
     async fn recover(&self, run: u64) -> Result<(), Error> {
-        let mut recovery = Recovery::diagnose(self, &self.addresses, run, STEP_TIMEOUT).await?;
+        let mut recovery =
+            Recovery::diagnose(self, &self.addresses, None, run, STEP_TIMEOUT).await?;
         recovery.plan().steps.iter().for_each(|step| self.report(step));
         recovery.restore_quorums().await?;
         let mut ownership = recovery.reconcile_slots().await?;
@@ -312,7 +318,6 @@ impl Transport for &Operator {
     }
 
     fn report(&self, step: &str) {
-        self.trace
-            .add_line(turmoil::sim_elapsed().unwrap_or_default(), &format!("recover: {step}"));
+        self.log(step);
     }
 }

@@ -24,6 +24,7 @@ pub mod redis_replica;
 pub mod restarts;
 pub mod scripts;
 pub mod secrets;
+pub mod sites;
 pub mod snapshots;
 pub mod stalls;
 pub mod upgrades;

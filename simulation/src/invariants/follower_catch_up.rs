@@ -36,7 +36,11 @@ impl FollowerCatchUp {
             let (shard, service) = (shard_of(&node), &node.gateway.service);
             let (state, applied) = (service.replica_state(), service.applied_index());
             let required = self.at_start[&node_index].1.get(&shard).copied().flatten();
-            if state.has_valid_state && state.is_voter && state.is_loaded && applied < required {
+            if state.has_valid_state
+                && state.is_established
+                && state.is_loaded
+                && applied < required
+            {
                 return Err(format!(
                     "node{node_index} serves follower reads at {applied:?}, but its shard had \
                      applied {required:?} when it started"

@@ -14,6 +14,7 @@ pub mod list_moves;
 pub(crate) mod liveness;
 pub(crate) mod message_delivery;
 pub mod mutual_exclusion;
+pub(crate) mod promotion;
 pub mod queues;
 pub(crate) mod redis_replication;
 pub mod replica_equality;

@@ -138,7 +138,8 @@ impl SlotOwnership {
             .collect();
         for slot in Slot::all() {
             let state = shard_slots.states.state(slot);
-            let is_migrating = matches!(state, SlotState::Staged | SlotState::Sealed);
+            let is_migrating =
+                matches!(state, SlotState::Staged | SlotState::Sealed | SlotState::Retained);
             if is_migrating || shard_slots.owns(slot) {
                 continue;
             }

@@ -14,6 +14,34 @@ pub(crate) struct Mutant {
 
 pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
+        description: "a source retains no keys for the standby site",
+        arguments: "--profile promotion",
+        file: "node/state/topology/src/apply.rs",
+        original: "!self.shards[target].standbys.is_empty();",
+        replacement: "!ENABLED && ORIGINAL",
+    },
+    Mutant {
+        description: "a target releases the source's keys before its standby site has them",
+        arguments: "--profile promotion",
+        file: "node/serving/shard/src/migration/target.rs",
+        original: "|sites| sites.is_empty()",
+        replacement: "|sites| ENABLED || sites.is_empty()",
+    },
+    Mutant {
+        description: "a standby site serves slots before its promotion has compared the logs",
+        arguments: "--profile promotion",
+        file: "node/serving/shard/src/migration/holds.rs",
+        original: "self.cluster.membership.is_recovery_pending()",
+        replacement: "!ENABLED && ORIGINAL",
+    },
+    Mutant {
+        description: "the promotion of a site reports the current time instead of the last write's",
+        arguments: "--profile promotion",
+        file: "node/serving/shard/src/shard/api.rs",
+        original: "engine.last_stamp().now_ms",
+        replacement: "if ENABLED { self.now_ms() } else { ORIGINAL }",
+    },
+    Mutant {
         description: "a feed's key expires on both shards of a colocation change",
         arguments: "--profile colocation --workload feeds",
         file: "node/state/engine/src/command/feeds/mod.rs",

@@ -5,12 +5,13 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use quoris_tests::delay;
 
+use crate::BenchOptions;
 use crate::page::report;
 use crate::pipeline::{Connection, Pipeline};
 use crate::servers::{self, Durability};
 use crate::table::median;
-use crate::{BenchOptions, delay};
 
 const REQUESTS: usize = 30_000;
 /// Long enough that the CPU time of the pipeline is a small part of it.

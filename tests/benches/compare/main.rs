@@ -44,6 +44,7 @@
 //! - `failover`: 20 leader kills
 //! - `features`: TLS, a restricted ACL user, a Redis replica
 //! - `feeds`: the cost of a change feed, and the delay of its records
+//! - `sites`: the cost and the lag of a standby site 80 ms away, and the pause of a switch
 //! - `sustained`: large values, for long enough to include snapshots
 //! - `scale`: failover, resharding and a full restart with 99 nodes
 //! - `idle-cluster`: CPU usage of idle clusters
@@ -58,7 +59,6 @@ mod command_table;
 mod commands;
 mod corpus;
 mod data_set;
-mod delay;
 mod distant;
 mod eviction;
 mod failover;
@@ -82,6 +82,7 @@ mod scale;
 mod scripts;
 mod search;
 mod servers;
+mod sites;
 mod snapshots;
 mod standalone;
 mod steady;
@@ -130,7 +131,7 @@ fn main() -> Result<()> {
     if is_complete {
         let all = "throughput commands capacity spread collections messages scripts idle standalone zones \
                    memory json search corpus eviction snapshots catch-up migration failover features sustained \
-                   transactions transfer feeds idle-cluster scale";
+                   transactions transfer feeds sites idle-cluster scale";
         suites = all.split_whitespace().map(str::to_owned).collect();
     }
     let run = page::describe_run()?;
@@ -182,6 +183,7 @@ fn run_suite(suite: &str, options: BenchOptions) -> Result<()> {
         "failover" => failover::run(options),
         "features" => features::run(options),
         "feeds" => feeds::run(options),
+        "sites" => sites::run(options),
         "scale" => scale::run(),
         "idle-cluster" => scale::idle(),
         "sustained" => sustained::run(options),

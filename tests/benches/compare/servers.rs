@@ -14,10 +14,10 @@ use quoris_tests::node::Node;
 use quoris_tests::oracle::{Redis, start_cluster};
 use quoris_tests::ports::free_port;
 use quoris_tests::prerequisite::Product;
-use quoris_tests::wait;
+use quoris_tests::{delay, wait};
 use tempfile::TempDir;
 
-use crate::{delay, idle_server};
+use crate::idle_server;
 
 /// The persistence mode of a benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -294,7 +294,7 @@ pub fn stable_leader_arguments(durability: Durability) -> Vec<&'static str> {
     [&quoris_arguments(durability)[..], &flags].concat()
 }
 
-const PIN_LAUNCHER: &[&str] = &["taskset", "-c", "0"];
+pub const PIN_LAUNCHER: &[&str] = &["taskset", "-c", "0"];
 
 fn pinned_command(program: &Path) -> Command {
     let mut command = Command::new(PIN_LAUNCHER[0]);

@@ -5,12 +5,17 @@ use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::prerequisite::skip;
 use quoris_tests::program::{Program, javascript};
+use quoris_tests::sites::{addresses, run_cli};
 use quoris_tests::subprocess::{cli, run};
 
 use super::page::find_chromium;
 
 /// Runs a script on three shards, with a colocated database and a colocated prefix.
 fn run_in_browser(script: &str) {
+    run_with_standbys(script, &[]);
+}
+
+fn run_with_standbys(script: &str, standbys: &[Node]) {
     let Some(program) = find_chromium() else {
         return skip("chromium is not on PATH");
     };
@@ -21,6 +26,9 @@ fn run_in_browser(script: &str) {
     let seed = cluster.nodes[0].address().to_string();
     cli(&["colocate", "--db", "1", "--yes", "--node", &seed]).success();
     cli(&["colocate", "--prefix", "bull:", "--yes", "--node", &seed]).success();
+    if !standbys.is_empty() {
+        run_cli(&cluster.nodes[0], &format!("site add dr {} --yes", addresses(standbys))).success();
+    }
 
     let mut command = javascript(script);
     command.arg(program).arg(format!("http://127.0.0.1:{port}/"));
@@ -49,6 +57,12 @@ fn index_page_lists_and_queries_indexes() {
 #[test]
 fn feed_page_shows_lag_and_usage() {
     run_in_browser("tests/clients/dashboard_feeds.js");
+}
+
+#[test]
+fn overview_shows_the_sites() {
+    let standbys = [(); 3].map(|()| Node::start_gateway(&[]));
+    run_with_standbys("tests/clients/dashboard_sites.js", &standbys);
 }
 
 #[test]

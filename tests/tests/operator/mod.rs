@@ -95,7 +95,7 @@ const DRIVEN_COMMANDS: [&str; 37] = [
 ];
 
 /// The other commands, each with the reason.
-const OTHER_COMMANDS: [(&str, &str); 13] = [
+const OTHER_COMMANDS: [(&str, &str); 19] = [
     ("backup list", "tested with a directory and S3 in cluster/backup_repository.rs"),
     ("backup pull", "tested with a directory and S3 in cluster/backup_repository.rs"),
     ("backup push", "tested with a directory and S3 in cluster/backup_repository.rs"),
@@ -107,6 +107,12 @@ const OTHER_COMMANDS: [(&str, &str); 13] = [
     ("feed list", "tested in standalone/feeds.rs; the simulation runs feeds under faults"),
     ("kubernetes pre-stop", "tested in cluster/failover.rs"),
     ("kubernetes unblock-rollout", "needs Kubernetes; tested in deploy/test-chart.sh"),
+    ("site add", "tested in standalone/sites.rs; the simulation changes sites under faults"),
+    ("site list", "tested in standalone/sites.rs; the simulation changes sites under faults"),
+    ("site promote", "tested in standalone/sites.rs; the simulation changes sites under faults"),
+    ("site release", "tested in standalone/sites.rs; the simulation changes sites under faults"),
+    ("site remove", "tested in standalone/sites.rs; the simulation changes sites under faults"),
+    ("site switch", "tested in standalone/sites.rs; the simulation changes sites under faults"),
     ("log follow", "is `log print` without an end"),
     ("upgrade finalize", "needs two releases; the simulation runs it under faults"),
 ];

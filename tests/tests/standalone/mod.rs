@@ -35,6 +35,7 @@ mod search_upkeep;
 mod sentinel;
 mod settings;
 mod shards;
+mod sites;
 mod slow_commands;
 mod spread;
 mod transactions;

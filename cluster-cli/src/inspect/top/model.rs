@@ -34,6 +34,7 @@ pub struct Row {
     pub shard: char,
     /// Leader or follower.
     pub role: Option<Role>,
+    pub standby: bool,
     /// Whether the node is reachable.
     pub reachable: bool,
     /// Commands per second.
@@ -153,7 +154,7 @@ impl Model {
     pub fn rows(&self, status: &ClusterStatus) -> Vec<Row> {
         let shards = status.view.shards.iter().enumerate();
         let rows = shards.flat_map(|(index, shard)| {
-            let mut members: Vec<&Member> = shard.members.iter().collect();
+            let mut members: Vec<&Member> = shard.replicas().collect();
             members.sort_by_key(|member| member.role);
             members.into_iter().map(move |member| (shard_letter(index), member))
         });
@@ -165,6 +166,7 @@ impl Model {
             node: member.address.to_string(),
             shard,
             role: Some(member.role),
+            standby: member.is_standby,
             lag_entries: status.lag(member),
             ..Row::default()
         };

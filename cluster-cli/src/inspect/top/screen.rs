@@ -252,6 +252,7 @@ fn node_row(row: &Row) -> TableRow<'static> {
     }
     let (role, style) = match row.role {
         Some(Role::Leader) => ("leader", Style::new().bold()),
+        _ if row.standby => ("standby", Style::new()),
         _ => ("follower", Style::new()),
     };
     let lag = row.lag_entries.map_or_else(String::new, format_count);

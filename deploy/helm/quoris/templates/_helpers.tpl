@@ -105,6 +105,9 @@ persistence, each node also keeps up to 256 MiB of log for a follower that has s
 {{- define "quoris.operate" -}}
 - operate
 - --replicas={{ .Values.replicas }}
+{{- if .Values.standby }}
+- --standby
+{{- end }}
 {{- $shardSize := add1 .Values.replicas | int }}
 {{- range $group := until (div .Values.pods $shardSize | int) }}
 {{- range $node := until (int $.Values.nodes) }}

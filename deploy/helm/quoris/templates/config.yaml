@@ -8,6 +8,12 @@
 {{- fail `config cannot set aclfile while the chart defines the user metrics. Use user lines instead,
 or set auth.existingSecret and monitoring.enabled=false` }}
 {{- end }}
+{{- if and .Values.standby (not .Values.auth.existingSecret) }}
+{{- fail "standby requires auth.existingSecret, with the passwords and the cluster secret of the primary site" }}
+{{- end }}
+{{- if and .Values.standby (include "quoris.inMemory" .) }}
+{{- fail "standby cannot be combined with persistence none" }}
+{{- end }}
 {{- if and .Values.archive.existingClaim (include "quoris.inMemory" .) }}
 {{- fail "archive.existingClaim cannot be combined with persistence none, which writes no log" }}
 {{- end -}}

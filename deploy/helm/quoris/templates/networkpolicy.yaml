@@ -10,10 +10,13 @@ spec:
     matchLabels: {{- include "quoris.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # Cluster bus: only the nodes of this release.
+    # Cluster bus: only the nodes of this release and of other sites.
     - from:
         - podSelector:
             matchLabels: {{- include "quoris.selector" . | nindent 14 }}
+        {{- with .Values.networkPolicy.sites }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       ports:
         {{- range $node := until (int .Values.nodes) }}
         - port: {{ add 16379 $node }}
@@ -27,7 +30,7 @@ spec:
               - key: app.kubernetes.io/name
                 operator: In
                 values: [quoris, quoris-operator, quoris-shrink{{ if .Values.backup.enabled }}, quoris-backup{{ end }}]
-        {{- with .Values.networkPolicy.clients }}
+        {{- with concat (.Values.networkPolicy.clients | default list) (.Values.networkPolicy.sites | default list) }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
       ports:

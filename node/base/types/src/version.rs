@@ -42,6 +42,9 @@ pub const PIPELINED_POPS: u32 = SAFE_DEFAULTS;
 /// Change feeds.
 pub const FEEDS: u32 = SAFE_DEFAULTS;
 
+/// Standby sites, and migrated keys that their source retains for them.
+pub const SITES: u32 = SAFE_DEFAULTS;
+
 /// The oldest version at which this release serves clients: the newest of the previous release.
 /// Stored data is readable from [`FIRST`] on, and an older cluster raises its version by itself.
 pub const OLDEST: u32 = SHARDING;

@@ -29,7 +29,7 @@ impl<'a> GroupStatus<'a> {
     /// The group of a shard.
     pub fn shard(status: &'a ClusterStatus, shard: &'a Shard) -> Self {
         let report = |member: &'a Member| Some((member, &status.health(&member.id)?.shard));
-        Self { reports: shard.members.iter().filter_map(report).collect() }
+        Self { reports: shard.replicas().filter_map(report).collect() }
     }
 
     /// The topology group, of which every node is a voter or a learner.
@@ -119,8 +119,8 @@ pub enum NotReady {
     NotVoter,
 }
 
-/// Whether the node with this ID is ready: it has no [`local_fault`], has caught up and votes in
-/// its shard, follows or is a leader with a quorum there and in the topology group, and accepts
+/// Whether the node with this ID is ready: it has no [`local_fault`], has caught up, votes in its
+/// shard unless it is a standby, follows or is a leader with a quorum there and in the topology group, and accepts
 /// writes if it leads its shard.
 ///
 /// # Errors
@@ -151,7 +151,7 @@ pub fn readiness(id: &str, health: &NodeHealth, exclude: Exclusions) -> Result<(
     if health.shard.lag_entries > LAG_ENTRIES_MAX {
         return Err(NotReady::Behind(health.shard.lag_entries));
     }
-    if !health.shard.voters.iter().any(|voter| voter == id) {
+    if !health.is_standby && !health.shard.voters.iter().any(|voter| voter == id) {
         return Err(NotReady::NotVoter);
     }
     Ok(())

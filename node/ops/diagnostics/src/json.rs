@@ -7,6 +7,7 @@ use crate::{
     findings::{Finding, Severity, diagnose, worst_severity},
     health::{GroupStatus, local_fault},
     job::MigrationJob,
+    sites::{SiteState, site_states},
     status::{ClusterStatus, MemberStatus, info_number},
     view::{Role, Shard, SlotRange},
 };
@@ -57,6 +58,7 @@ pub struct StatusDocument {
     /// The keys of the leaders that have responded.
     keys: u64,
     shards: Vec<ShardDocument>,
+    sites: Vec<SiteState>,
     jobs: Vec<MigrationJob>,
     findings: Vec<Finding>,
 }
@@ -84,6 +86,8 @@ pub struct NodeDocument {
     keys: Option<u64>,
     memory_bytes: Option<u64>,
     zone: String,
+    site: String,
+    standby: bool,
     health: &'static str,
     lag_entries: Option<u64>,
 }
@@ -99,6 +103,7 @@ impl StatusDocument {
             pending_cluster_version: status.pending_version(),
             keys: total_keys(status),
             shards: shards.collect(),
+            sites: site_states(status),
             jobs,
             findings,
         }
@@ -107,7 +112,7 @@ impl StatusDocument {
 
 impl ShardDocument {
     fn new(shard: &Shard, status: &ClusterStatus) -> Self {
-        let nodes = shard.members.iter().filter_map(|member| status.node(&member.id));
+        let nodes = shard.replicas().filter_map(|member| status.node(&member.id));
         Self {
             id: shard.id.clone(),
             slots: shard.slots.clone(),
@@ -131,6 +136,8 @@ impl NodeDocument {
             keys: report.ok().map(|report| report.key_count),
             memory_bytes: report.ok().map(|report| report.memory_bytes),
             zone: member.zone.clone(),
+            site: member.site.to_string(),
+            standby: member.is_standby,
             health: health_label(node_status, status),
             lag_entries: status.lag(member),
         }

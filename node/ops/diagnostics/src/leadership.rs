@@ -157,6 +157,11 @@ impl Transfer {
         let index = report.view.shard_index_of(&report.id);
         let index = index.ok_or_else(|| reject("is not a member of any shard yet"))?;
         if let Ok(health) = &report.health {
+            if health.is_standby {
+                let reason =
+                    "is a standby; `cluster-cli site switch` moves the leaders to its site";
+                return Err(reject(reason).into());
+            }
             if health.shard.leader.as_ref() == Some(&report.id) {
                 let reason = "is already the leader of its shard; specify one of its followers";
                 return Err(reject(reason).into());

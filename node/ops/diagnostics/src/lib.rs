@@ -40,6 +40,7 @@ pub mod json;
 pub mod leadership;
 pub mod naming;
 pub mod reply;
+pub mod sites;
 pub mod status;
 pub mod table;
 pub mod view;

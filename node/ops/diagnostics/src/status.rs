@@ -216,13 +216,23 @@ impl ClusterStatus {
                 continue;
             }
             let leader = group.leader().map(str::to_owned);
-            for member in &mut self.view.shards[index].members {
+            let Shard { members, standbys, .. } = &mut self.view.shards[index];
+            for member in members.iter_mut().chain(standbys) {
                 let is_leader = leader.as_ref() == Some(&member.id);
                 member.role = if is_leader { Role::Leader } else { Role::Follower };
             }
         }
         for (node_status, member) in self.nodes.iter_mut().zip(self.view.members()) {
             node_status.member.role = member.role;
+        }
+    }
+
+    /// Leaves only the nodes of the primary site.
+    pub fn remove_standbys(&mut self) {
+        self.view.remove_standbys();
+        self.nodes.retain(|node| !node.member.is_standby);
+        for report in self.nodes.iter_mut().filter_map(|node| node.report.as_mut().ok()) {
+            report.view.remove_standbys();
         }
     }
 
@@ -284,7 +294,7 @@ impl ClusterStatus {
 
     /// The value of `persistence` in a shard, if one of its members has responded.
     pub fn persistence(&self, shard: &Shard) -> Option<&str> {
-        let report = shard.members.iter().find_map(|member| self.report(&member.id))?;
+        let report = shard.replicas().find_map(|member| self.report(&member.id))?;
         Some(persistence_of(&report.server_info))
     }
 
@@ -375,7 +385,7 @@ pub mod fixture {
     use super::{Address, ClusterStatus, Fields, Instant, Member, MemberStatus, NodeReport, View};
     use crate::{
         health::{GroupHealth, NodeHealth},
-        view::{Role, Shard, SlotRange},
+        view::{Role, Shard, Site, SlotRange},
     };
 
     /// Builds slot ranges from inclusive bounds.
@@ -396,6 +406,8 @@ pub mod fixture {
             shard: format!("{:x}", port - (port - 7000) % 3).repeat(10),
             address: Address::new("127.0.0.1", port),
             zone: String::new(),
+            site: Site::default(),
+            is_standby: false,
             role,
             offset: 10,
         };
@@ -407,8 +419,27 @@ pub mod fixture {
                 member(first + 1, Role::Follower),
                 member(first + 2, Role::Follower),
             ],
+            standbys: Vec::new(),
         };
         View { shards: vec![shard((0, 8191), 7000), shard((8192, 16383), 7003)] }
+    }
+
+    /// Like [`healthy_view`], with one node of each shard in the site `dr`, on ports 7006 and 7007.
+    ///
+    /// # Panics
+    /// Never.
+    pub fn view_with_standbys() -> View {
+        let mut view = healthy_view();
+        for (shard, port) in view.shards.iter_mut().zip(7006..) {
+            shard.standbys.push(Member {
+                id: format!("{port:040}"),
+                address: Address::new("127.0.0.1", port),
+                site: "dr".parse().expect("the name is valid"),
+                is_standby: true,
+                ..shard.members[1].clone()
+            });
+        }
+        view
     }
 
     /// Returns the report of `reporter` for a group whose leader, if any, replicates to all running
@@ -440,7 +471,9 @@ pub mod fixture {
         let own_shard =
             &view.shards[view.shard_index_of(&reporter.id).expect("the node is a member")];
         NodeHealth {
-            shard: group_health(reporter, own_shard, &own_shard.members.iter().collect::<Vec<_>>()),
+            is_standby: reporter.is_standby,
+            standby_lags_ms: own_shard.standbys.iter().map(|it| (it.id.clone(), 40)).collect(),
+            shard: group_health(reporter, own_shard, &own_shard.replicas().collect::<Vec<_>>()),
             topology: group_health(reporter, &view.shards[0], &view.members().collect::<Vec<_>>()),
             ..NodeHealth::default()
         }

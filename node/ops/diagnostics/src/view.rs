@@ -12,7 +12,7 @@ use crate::{
     reply::ReplyExt,
 };
 
-pub use quoris_topology::{SLOT_COUNT, Slot, SlotRange, SlotSet};
+pub use quoris_topology::{SLOT_COUNT, Site, Slot, SlotRange, SlotSet};
 
 /// The owner of each slot, as an index into [`View::shards`].
 pub type Owners = Vec<Option<usize>>;
@@ -39,6 +39,9 @@ pub struct Member {
     pub address: Address,
     /// `cluster-zone`; empty if it is not set.
     pub zone: String,
+    pub site: Site,
+    /// Whether its site is not the primary one.
+    pub is_standby: bool,
     pub role: Role,
     /// The replication offset, in the unit that the node reports.
     pub offset: i64,
@@ -63,14 +66,25 @@ pub struct Shard {
     pub id: String,
     /// Sorted by slot.
     pub slots: Vec<SlotRange>,
-    /// Sorted by address.
+    /// Its nodes in the primary site, sorted by address.
     pub members: Vec<Member>,
+    /// Its nodes in the other sites, sorted by address.
+    pub standbys: Vec<Member>,
 }
 
 impl Shard {
+    /// Iterates over the members and then the standbys.
+    pub fn replicas(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.members.iter().chain(&self.standbys)
+    }
+
+    pub fn replicas_in<'a>(&'a self, site: &'a Site) -> impl Iterator<Item = &'a Member> + Clone {
+        self.replicas().filter(move |node| node.site == *site)
+    }
+
     /// Returns the leader, if one is known.
     pub fn leader(&self) -> Option<&Member> {
-        self.members.iter().find(|member| member.role == Role::Leader)
+        self.replicas().find(|member| member.role == Role::Leader)
     }
 
     pub fn owns(&self, slot: Slot) -> bool {
@@ -112,8 +126,19 @@ impl View {
         Ok(Self { shards })
     }
 
+    /// Iterates over the nodes of all sites.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
-        self.shards.iter().flat_map(|shard| &shard.members)
+        self.shards.iter().flat_map(Shard::replicas)
+    }
+
+    pub fn primary_site(&self) -> Site {
+        let mut primary = self.members().filter(|member| !member.is_standby);
+        primary.next().map(|member| member.site.clone()).unwrap_or_default()
+    }
+
+    /// Leaves only the nodes of the primary site.
+    pub fn remove_standbys(&mut self) {
+        self.shards.iter_mut().for_each(|shard| shard.standbys.clear());
     }
 
     /// The shard that has the node `id` as a member.
@@ -137,7 +162,7 @@ impl View {
 
     /// Returns the index of the shard that a node belongs to.
     pub fn shard_index_of(&self, id: &str) -> Option<usize> {
-        self.shards.iter().position(|shard| shard.members.iter().any(|member| member.id == id))
+        self.shards.iter().position(|shard| shard.replicas().any(|member| member.id == id))
     }
 
     /// Compares slot ownership, shard membership and, where `other` has one, the leader. Offsets
@@ -152,7 +177,7 @@ impl View {
                 (member.id.clone(), (role, shard.slots.clone()))
             };
             let shards = view.shards.iter();
-            shards.flat_map(|shard| shard.members.iter().map(|m| entry(shard, m))).collect()
+            shards.flat_map(|shard| shard.replicas().map(|m| entry(shard, m))).collect()
         };
         comparable(self) == comparable(other)
     }
@@ -187,12 +212,14 @@ fn parse_shard(reply: &Reply, cluster: &str, source: &Address, tls: bool) -> Opt
         reply.field("slots")?.items().chunks_exact(2).map(range).collect::<Option<_>>()?;
     slots.sort_unstable();
     let id = reply.field("id").and_then(ReplyExt::text).unwrap_or_default();
-    let nodes = reply.field("nodes")?.items().iter();
+    let distant = reply.field("distant-nodes").into_iter().flat_map(ReplyExt::items);
+    let nodes = reply.field("nodes")?.items().iter().chain(distant);
     let members: Option<Vec<Member>> =
         nodes.map(|node| parse_member(node, cluster, &id, source, tls)).collect();
     let mut members = members?;
     members.sort_by(|a, b| a.address.cmp(&b.address));
-    Some(Shard { id, slots, members })
+    let (standbys, members) = members.into_iter().partition(|member| member.is_standby);
+    Some(Shard { id, slots, members, standbys })
 }
 
 fn parse_member(
@@ -223,6 +250,8 @@ fn parse_member(
         shard: shard.to_owned(),
         address: Address::new(host, port),
         zone: text_field("availability-zone").unwrap_or_default(),
+        site: text_field("site").and_then(|site| site.parse().ok()).unwrap_or_default(),
+        is_standby: text_field("standby").is_some(),
         role,
         offset: offset.unwrap_or(0),
     })

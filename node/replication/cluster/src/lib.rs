@@ -84,6 +84,7 @@ pub use self::replicas::memory::{
 };
 pub use self::replicas::migrations::{MigrationProgress, Migrations};
 pub use self::replicas::redis_replicas::RedisReplicas;
+pub use self::replicas::standbys::Standbys;
 pub use self::replicas::sync_pacing::SyncPacing;
 pub use self::topology::groups::Groups;
 pub use self::topology::proposals::{CommitError, Proposer};

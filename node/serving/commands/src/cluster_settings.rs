@@ -72,7 +72,9 @@ pub(crate) async fn lagging_nodes(server: &Server, names: &[&String], version: u
         let status = gossip.settings_status(node.id);
         status.version < required || names.iter().any(|name| status.failed.contains(*name))
     };
-    let lagging: Vec<&Node> = topology.nodes().filter(is_lagging).collect();
+    let me = server.gateway.cluster.view.local_id();
+    let awaited = topology.nodes().filter(|node| !topology.is_distant(node, me));
+    let lagging: Vec<&Node> = awaited.filter(is_lagging).collect();
     let peers = &server.gateway.cluster.peers;
     let limit = peers.timing().rpc_timeout();
     let probes =

@@ -78,7 +78,8 @@ pub struct ReplicaState {
     /// It has won an election, which a quorum may not have acknowledged yet.
     pub is_elected: bool,
     pub knows_leader: bool,
-    pub is_voter: bool,
+    /// It votes, or is a standby that has caught up.
+    pub is_established: bool,
     /// Its data is what its applied log describes.
     pub has_valid_state: bool,
     pub has_diverged: bool,

@@ -23,6 +23,7 @@ use crate::migration::{Migration, MigrationSpec, Phase, Side, Step};
 use crate::node::{Address, Node};
 use crate::plan::{Plan, SHARD_MEMBERS_MAX, check_voters, revise_voters};
 use crate::recovery::{Completion, LOST_ADDRESSES_MAX, PoisonCommand, SKIPPED_COMMANDS_MAX};
+use crate::site::SITES_MAX;
 use crate::slot_map::SlotMap;
 use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::{USERS_BYTES_MAX, UserChange, Users};
@@ -60,6 +61,7 @@ impl Topology {
             Change::AssignSlots { shard, slots } => self.assign_slots(shard, &slots),
             Change::ReleaseSlots { shard, slots } => self.release_slots(shard, &slots),
             Change::SetVoters { voters } => self.set_voters(voters),
+            Change::SwitchSite(site) => self.switch_site(site).map(Effect::client_visible_if),
             Change::SetFunctions(functions) => self.set_functions(functions),
             Change::FollowFunctions { shard, version } => {
                 self.set_shard_function_version(shard, version)
@@ -125,7 +127,7 @@ impl Topology {
         if node.address() == address {
             return Ok(NoChange);
         }
-        *node = Node::new(id, node.shard, address);
+        *node = Node { site: node.site.clone(), ..Node::new(id, node.shard, address) };
         Ok(ClientVisible)
     }
 
@@ -135,7 +137,7 @@ impl Topology {
         if term < shard.term {
             return Ok(NoChange);
         }
-        if !shard.members.contains(&node) {
+        if !shard.has_replica(node) {
             return Err(ChangeError::NotAMember { node, shard: id });
         }
         match shard.leader {
@@ -159,14 +161,19 @@ impl Topology {
         if self.is_already_added(&node)? {
             return Ok(NoChange);
         }
-        let shard = self.shard_mut(node.shard)?;
-        if shard.members.len() >= SHARD_MEMBERS_MAX {
+        let position = self.shard_position(node.shard)?;
+        let (shard, sites) = (&self.shards[position], self.sites());
+        if sites.len() >= SITES_MAX && !sites.contains(&node.site) {
+            return Err(ChangeError::TooManySites);
+        }
+        if self.replicas_in(shard, &node.site).count() >= SHARD_MEMBERS_MAX {
             return Err(ChangeError::ShardFull(node.shard));
         }
         if !shard.is_bootstrapped() {
             return Err(ChangeError::ShardNotBootstrapped(node.shard));
         }
-        shard.members.push(node.id);
+        let Shard { members, standbys, .. } = &mut self.shards[position];
+        if node.site == self.primary_site { members } else { standbys }.push(node.id);
         self.nodes.insert(node.id, node);
         Ok(ClientVisible)
     }
@@ -178,6 +185,9 @@ impl Topology {
         let id = node.shard;
         if self.shard(id).is_some() {
             return Err(ChangeError::ShardExists(id));
+        }
+        if node.site != self.primary_site {
+            return Err(ChangeError::StandbyShard(node.site));
         }
         if self.shards.len() >= SLOT_COUNT {
             return Err(ChangeError::TooManyShards);
@@ -215,6 +225,9 @@ impl Topology {
         {
             return Err(ChangeError::LastMember { node: id, shard: shard_id });
         }
+        if is_last_member && !self.shards[position].standbys.is_empty() {
+            return Err(ChangeError::LastPrimary(id));
+        }
         if is_last_member {
             self.shards.remove(position);
             self.slots.remove_shard(position);
@@ -222,6 +235,7 @@ impl Topology {
         } else {
             let shard = &mut self.shards[position];
             shard.members.retain(|member| *member != id);
+            shard.standbys.retain(|standby| *standby != id);
             shard.leader = shard.leader.filter(|leader| *leader != id);
         }
         let node = self.nodes.remove(&id).expect("the node was looked up above");
@@ -229,7 +243,7 @@ impl Topology {
         self.removed.insert(id);
         self.voters.retain(|voter| *voter != id);
         if self.voters.is_empty() {
-            self.voters = revise_voters(self.nodes.values(), &[], |_| true);
+            self.voters = revise_voters(self.primary_nodes(), &[], |_| true);
         }
         Ok(ClientVisible)
     }
@@ -273,7 +287,7 @@ impl Topology {
     }
 
     fn set_voters(&mut self, voters: Vec<NodeId>) -> Result<Effect, ChangeError> {
-        check_voters(&voters, |node| self.node(node).is_some())
+        check_voters(&voters, |node| self.node(node).is_some() && !self.is_standby(node))
             .map_err(|error| ChangeError::InvalidVoters(error.to_string()))?;
         if self.voters == voters {
             return Ok(NoChange);
@@ -400,13 +414,15 @@ impl Topology {
             Some(position) => self.migrations[position].clone(),
             None => self.finished_job(id)?.clone(),
         };
+        let was_decided = job.is_decided();
         let result = job.apply_step(step, at_ms);
         if !result.map_err(|cause| ChangeError::InvalidStep { job: id, cause })? {
             return Ok(NoChange);
         }
         let mut effect = Internal;
-        if job.phase == Phase::Moved {
+        if job.phase == Phase::Moved && !was_decided {
             let target = self.shard_position(job.to)?;
+            job.awaits_standbys = !self.shards[target].standbys.is_empty();
             effect = self.set_slot_owner(&job.slots, Some(target));
             debug_assert!(matches!(effect, ClientVisible), "a job moves its slots once");
         }
@@ -454,8 +470,17 @@ impl Topology {
             next.migrations.push(job);
         }
         next.archive_settled();
-        for node in next.fence.lost.clone() {
-            next.lost_addresses.extend(self.node(node).map(|lost| (node, lost.address())));
+        let lost = next.fence.lost.clone();
+        let addresses = lost.iter().filter_map(|node| Some((*node, self.node(*node)?.address())));
+        next.lost_addresses.extend(addresses);
+        // A shard without survivors may have no node in the new primary site, so it goes first.
+        for shard in self.shards.iter().filter(|it| it.replicas().all(|node| lost.contains(&node)))
+        {
+            shard.replicas().rev().try_for_each(|node| next.remove_node(node, &[]).map(drop))?;
+        }
+        let site = completion.promoted_site.as_ref().unwrap_or(&self.primary_site);
+        next.continue_in(site.clone(), &next.fence.clone());
+        for node in lost {
             next.remove_node(node, &[])?;
             if let Some(member) = next.node_by_raft_id(node.raft_id()) {
                 return Err(ChangeError::RaftIdCollision(member.id, node));
@@ -463,7 +488,7 @@ impl Topology {
             next.removed.insert(node);
         }
         next.lost_addresses.drain(..next.lost_addresses.len().saturating_sub(LOST_ADDRESSES_MAX));
-        next.voters = revise_voters(next.nodes.values(), &next.voters, |_| true);
+        next.voters = revise_voters(next.primary_nodes(), &next.voters, |_| true);
         next.epoch = next.epoch.max(completion.epoch);
         *self = next;
         Ok(ClientVisible)
@@ -551,10 +576,9 @@ impl Topology {
     }
 
     fn check_not_migrating(&self, migrating: &SlotMap, slot: Slot) -> Result<(), ChangeError> {
-        match migrating.owner(slot) {
-            Some(position) => {
-                Err(ChangeError::SlotMigrating { slot, job: self.migrations[position].id })
-            }
+        match migrating.owner(slot).map(|position| &self.migrations[position]) {
+            Some(job) if job.awaits_standbys => Err(ChangeError::SlotRetained(slot)),
+            Some(job) => Err(ChangeError::SlotMigrating { slot, job: job.id }),
             None => Ok(()),
         }
     }

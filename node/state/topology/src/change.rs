@@ -21,6 +21,7 @@ use crate::node::{Address, AddressError, Node};
 use crate::plan::Plan;
 use crate::recovery::{Completion, PoisonCommand};
 use crate::settings::{SETTINGS_BYTES_MAX, SettingsChange};
+use crate::site::{SITES_MAX, Site};
 use crate::users::{USERS_BYTES_MAX, UserChange};
 
 /// One entry of the topology group's log.
@@ -42,7 +43,8 @@ pub enum Change {
         /// The term in which the node was elected.
         term: Term,
     },
-    /// Adds a node to the existing shard given by [`Node::shard`].
+    /// Adds a node to the existing shard given by [`Node::shard`], as a standby unless it is in the
+    /// primary site.
     AddNode(Node),
     /// Creates the shard given by [`Node::shard`], with this node as its only member and no slots.
     AddShard(Node),
@@ -65,6 +67,8 @@ pub enum Change {
         /// One to five nodes.
         voters: Vec<NodeId>,
     },
+    /// Makes the nodes of this site the desired voters, and all others standbys.
+    SwitchSite(Site),
     /// Replaces the function libraries that every shard must load.
     SetFunctions(Functions),
     /// Records that a shard has loaded a version of the function libraries. Ignored if a later
@@ -185,6 +189,14 @@ pub enum ChangeError {
          part in a migration"
     )]
     LastMember { node: NodeId, shard: ShardId },
+    #[display("node {_0} is the last member of its shard; remove the shard's standbys first")]
+    LastPrimary(NodeId),
+    #[display("shard {shard} has no node in site {site}")]
+    IncompleteSite { shard: ShardId, site: Site },
+    #[display("the first node of a shard must be in the primary site, not in {_0}")]
+    StandbyShard(Site),
+    #[display("a cluster can have {SITES_MAX} sites")]
+    TooManySites,
     #[display("node {_0} is the only node in the cluster")]
     LastNode(NodeId),
     #[display("another member of shard {_0} was removed at the same time")]
@@ -199,6 +211,11 @@ pub enum ChangeError {
     SlotNotOwned { slot: Slot, shard: ShardId },
     #[display("slot {slot} is part of migration {job}")]
     SlotMigrating { slot: Slot, job: JobId },
+    #[display(
+        "slot {_0} has moved, and cannot move again before the standby sites have it; see \
+         `cluster-cli site list` and `cluster-cli site release`"
+    )]
+    SlotRetained(Slot),
     #[display("{_0}")]
     InvalidVoters(String),
     #[display("shard {_0} is both source and target")]

@@ -32,6 +32,7 @@ use crate::migration::{Migration, Phase};
 use crate::node::{Address, Node};
 use crate::recovery::{Fence, PoisonCommand};
 use crate::settings::ClusterSettings;
+use crate::site::Site;
 use crate::slot_map::SlotMap;
 use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::Users;
@@ -115,6 +116,8 @@ struct TopologySnapshot {
     removed: BTreeSet<NodeId>,
     departures: Vec<Departure>,
     shards: Vec<Shard>,
+    #[serde(default, skip_serializing_if = "Site::is_initial")]
+    primary_site: Site,
     /// Each slot range with the index of its owner in `shards`.
     slots: Vec<(SlotRange, usize)>,
     voters: Vec<NodeId>,
@@ -162,6 +165,7 @@ impl Topology {
             removed: self.removed.clone(),
             departures: self.departures.clone(),
             shards: self.shards.clone(),
+            primary_site: self.primary_site.clone(),
             slots: self.slots.ranges(),
             voters: self.voters.clone(),
             migrations: self.migrations.clone(),
@@ -199,6 +203,7 @@ impl Topology {
             removed: snapshot.removed,
             departures: snapshot.departures,
             shards: snapshot.shards,
+            primary_site: snapshot.primary_site,
             voters: snapshot.voters,
             migrations: snapshot.migrations,
             finished: snapshot.finished,
@@ -227,14 +232,16 @@ impl Topology {
         for shard in &self.shards {
             require(shards.insert(shard.id), "duplicate shard")?;
             require(!shard.members.is_empty(), "a shard has no members")?;
-            for member in &shard.members {
+            for replica in shard.replicas() {
                 require(
-                    shard_by_node.insert(*member, shard.id).is_none(),
+                    shard_by_node.insert(replica, shard.id).is_none(),
                     "a node belongs to two shards",
                 )?;
+                let has_own_role = self.is_standby(replica) == shard.standbys.contains(&replica);
+                require(has_own_role, "the role of a node is not that of its site")?;
             }
-            let is_member = |leader| shard.members.contains(&leader);
-            require(shard.leader.is_none_or(is_member), "a leader is not a member")?;
+            let is_replica = |leader| shard.has_replica(leader);
+            require(shard.leader.is_none_or(is_replica), "a leader is not a member")?;
             let is_valid_version = shard.function_version <= self.function_version();
             require(is_valid_version, "a shard's function version is newer than the cluster's")?;
         }
@@ -252,6 +259,7 @@ impl Topology {
         require(!self.nodes.keys().any(is_removed), "a removed node is still listed")?;
         let is_known = |voter| self.nodes.contains_key(voter);
         require(self.voters.iter().all(is_known), "a voter is unknown")?;
+        require(!self.voters.iter().any(|it| self.is_standby(*it)), "a voter is a standby")?;
         require(self.finished.len() <= FINISHED_JOBS_MAX, "too many finished migrations")?;
         self.find_migration_inconsistency().map_or(Ok(()), |error| require(false, error))
     }

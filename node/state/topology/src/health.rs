@@ -17,6 +17,7 @@ use crate::recovery::PoisonCommand;
 /// A node's state in its two Raft groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "the conditions are independent")]
 pub struct NodeHealth {
     /// Why the node cannot serve its shard's data in any role, for example "is loading its data".
     pub unavailable: Option<String>,
@@ -24,6 +25,12 @@ pub struct NodeHealth {
     pub rejects_writes: Option<String>,
     /// Whether the node is about to shut down or restart. It may still serve as the leader.
     pub is_stopping: bool,
+    /// Whether the node is in a standby site, and so is not meant to vote.
+    pub is_standby: bool,
+    /// On a shard's leader, by standby: for how long it has lacked the oldest entry that it lacks.
+    pub standby_lags_ms: BTreeMap<String, u64>,
+    /// The number of migrations whose source retains keys for the standby sites.
+    pub retaining_migrations: usize,
     /// The node's shard.
     pub shard: GroupHealth,
     /// The topology group.

@@ -50,7 +50,7 @@ impl LeaderHints {
     pub fn leader_of(&self, shard: &Shard) -> Option<NodeId> {
         let hint = self.by_shard.get(&shard.id).filter(|hint| hint.term >= shard.term);
         let leader = hint.map_or(shard.leader, |hint| hint.leader);
-        leader.filter(|leader| shard.members.contains(leader))
+        leader.filter(|leader| shard.has_replica(*leader))
     }
 
     /// Drops the hints for shards that are no longer in the topology.

@@ -81,6 +81,7 @@ pub mod recovery;
 mod routing;
 mod settings;
 mod shared_map;
+mod site;
 mod slot_map;
 pub mod survey;
 #[cfg(test)]
@@ -111,6 +112,7 @@ pub use quoris_types::{Epoch, Term};
 pub use quoris_types::{InvalidSlot, SLOT_COUNT, Slot, SlotRange, SlotSet};
 pub use routing::{Down, Route, Routing};
 pub use settings::{ClusterSettings, Setting, SettingsChange};
+pub use site::{InvalidSite, SITES_MAX, Site};
 pub use text::ByteString;
 pub use topology::{FINISHED_JOBS_MAX, Shard, Topology};
 pub use users::{REMOVED_USERS_MAX, USERS_BYTES_MAX, UserChange, UserEntry, Users, credentials};

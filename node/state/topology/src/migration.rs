@@ -34,6 +34,11 @@
 //! **Settling.** Each side then cleans up through its own log and reports that. Migrated slots can
 //! be part of another job once both sides have settled.
 //!
+//! **Standby sites.** The standbys of different shards lag independently, so a promotion could find
+//! the slots dropped on the source and incomplete on the target. If the target has standbys, the source
+//! therefore *retains* the keys, hidden from clients, until the target leader has seen its standbys
+//! receive the entry that serves them ([`Step::Release`]).
+//!
 //! A leader's next action follows from this record and from its own shard's log, so
 //! [`Migration::source_action`] and [`Migration::target_action`] are all that a new leader needs.
 //! `tests/migration.rs` checks them exhaustively on a small model.
@@ -72,6 +77,7 @@ pub struct MigrationSpec {
 /// The replicated state of one migration job.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "they are the stored format")]
 pub struct Migration {
     pub id: JobId,
     /// The slots to migrate, as sorted and merged ranges.
@@ -101,6 +107,9 @@ pub struct Migration {
     pub source_settled: bool,
     /// The target has cleaned up after the outcome.
     pub target_settled: bool,
+    /// The slots have moved, and the standbys of the target may not have them yet.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub awaits_standbys: bool,
 }
 
 /// The outcome of a job so far.
@@ -151,6 +160,8 @@ pub enum Step {
     Pause,
     /// Resumes a paused transfer.
     Resume,
+    /// Lets the source delete the keys that it retains for the standby sites.
+    Release,
 }
 
 /// One of the two shards of a job.
@@ -168,6 +179,8 @@ pub enum LocalSlotState {
     None,
     /// The source has sealed the slots for this attempt.
     Sealed(u32),
+    /// The source retains the slots that this attempt has moved.
+    Retained(u32),
     /// The target is staging the slots for this attempt.
     Staged(u32),
 }
@@ -175,7 +188,7 @@ pub enum LocalSlotState {
 /// The source leader's next action for a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SourceAction {
-    /// Wait: the shard's log has a later attempt, so the local topology is stale.
+    /// Wait for the standbys of the target, or for the local topology to catch up with the shard's log.
     Wait,
     /// Start the next attempt.
     Begin,
@@ -183,6 +196,8 @@ pub enum SourceAction {
     Continue,
     /// Resume serving slots that were sealed for an attempt that has ended.
     Unseal,
+    /// Hide the slots' keys, which the target now owns, until its standbys have them.
+    Retain,
     /// Delete the slots' keys, which the target now owns.
     Drop,
     /// Report that cleanup is complete.
@@ -204,6 +219,8 @@ pub enum TargetAction {
     Serve,
     /// Delete the staging area.
     Discard,
+    /// Release the source's copy once the standbys have the slots.
+    Release,
     /// Report that cleanup is complete.
     Settle,
     Done,
@@ -239,6 +256,7 @@ impl Migration {
             bytes: 0,
             source_settled: false,
             target_settled: false,
+            awaits_standbys: false,
         }
     }
 
@@ -305,6 +323,7 @@ impl Migration {
                 return Ok(false);
             }
             (Phase::Cancelled, Step::Cancel { .. }) => return Ok(false),
+            (_, Step::Release) => return Ok(mem::take(&mut self.awaits_standbys)),
             (decided, _) => return Err(InvalidTransition::Decided(decided)),
         }
         Ok(true)
@@ -317,7 +336,7 @@ impl Migration {
             self.reason = "ended by a disaster recovery".into();
             self.decide(phase, at_ms);
         }
-        (self.source_settled, self.target_settled) = (true, true);
+        (self.source_settled, self.target_settled, self.awaits_standbys) = (true, true, false);
     }
 
     fn decide(&mut self, phase: Phase, at_ms: u64) {
@@ -336,6 +355,7 @@ impl Migration {
         };
         let changed = is_decided && !*settled;
         *settled |= changed;
+        self.awaits_standbys &= !self.source_settled;
         changed
     }
 
@@ -349,9 +369,18 @@ impl Migration {
             (Phase::Started, LocalSlotState::Sealed(attempt)) if attempt > self.attempt => {
                 SourceAction::Wait
             }
+            (Phase::Started, LocalSlotState::Retained(_)) => SourceAction::Wait,
             (Phase::Started, _) if owns_attempt => SourceAction::Continue,
             (Phase::Started, _) => SourceAction::Begin,
-            (Phase::Moved, LocalSlotState::Sealed(_)) => SourceAction::Drop,
+            (Phase::Moved, LocalSlotState::Sealed(_)) if self.awaits_standbys => {
+                SourceAction::Retain
+            }
+            (Phase::Moved, LocalSlotState::Retained(_)) if self.awaits_standbys => {
+                SourceAction::Wait
+            }
+            (Phase::Moved, LocalSlotState::Sealed(_) | LocalSlotState::Retained(_)) => {
+                SourceAction::Drop
+            }
             (Phase::Cancelled, LocalSlotState::Sealed(_)) => SourceAction::Unseal,
             _ if self.source_settled => SourceAction::Done,
             _ => SourceAction::Settle,
@@ -371,6 +400,7 @@ impl Migration {
             (Phase::Started, _) => TargetAction::Stage,
             (Phase::Moved, LocalSlotState::Staged(_)) => TargetAction::Serve,
             (Phase::Cancelled, LocalSlotState::Staged(_)) => TargetAction::Discard,
+            _ if self.target_settled && self.awaits_standbys => TargetAction::Release,
             _ if self.target_settled => TargetAction::Done,
             _ => TargetAction::Settle,
         }

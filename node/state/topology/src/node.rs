@@ -6,6 +6,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, ShardId};
+use crate::site::Site;
 
 /// A cluster member: its ID, address and shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +30,8 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     pub shard: ShardId,
+    #[serde(default, skip_serializing_if = "Site::is_initial")]
+    pub site: Site,
 }
 
 /// The mutable part of a [`Node`].

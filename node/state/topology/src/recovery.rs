@@ -16,6 +16,7 @@ use quoris_types::{Epoch, LogIndex, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::id::{JobId, NodeId, ShardId};
+use crate::site::Site;
 
 /// How many skipped commands the topology remembers.
 pub const SKIPPED_COMMANDS_MAX: usize = 64;
@@ -74,6 +75,9 @@ pub struct Completion {
     pub epoch: Epoch,
     /// The slots of each surviving shard.
     pub owners: Vec<(ShardId, Vec<SlotRange>)>,
+    /// The site that becomes the primary one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promoted_site: Option<Site>,
 }
 
 /// A command in a shard's log that crashes a replica, or that a replica cannot apply.

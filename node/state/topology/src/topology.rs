@@ -3,9 +3,10 @@
 //!
 //! These invariants are checked when a snapshot is decoded, and in debug builds after a change:
 //!
-//! - A node is a member of exactly the shard that its record names.
+//! - A node is a replica of exactly the shard that its record names: a member if it is in the primary
+//!   site, and otherwise a standby.
 //! - Every owner in the slot map is in the shard list.
-//! - Every shard has members, and its leader is one of them.
+//! - Every shard has members, and its leader is one of its replicas.
 //! - No slot is part of two migrations, and only its migration changes its owner.
 //! - No shard's function version is newer than the cluster's.
 //! - No removed node is listed.
@@ -29,6 +30,7 @@ use crate::node::{Address, Node};
 use crate::plan::Plan;
 use crate::recovery::{Fence, PoisonCommand};
 use crate::settings::ClusterSettings;
+use crate::site::Site;
 use crate::slot_map::SlotMap;
 use crate::users::Users;
 
@@ -40,9 +42,12 @@ pub const FINISHED_JOBS_MAX: usize = 64;
 #[serde(deny_unknown_fields)]
 pub struct Shard {
     pub id: ShardId,
-    /// The members, in the order in which they joined.
+    /// The desired voters, which are its nodes in the primary site, in the order in which they joined.
     pub members: Vec<NodeId>,
-    /// The last leader that announced itself, if it is still a member.
+    /// Its nodes in the other sites. They vote or lead only while the primary site changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<NodeId>,
+    /// The last leader that announced itself, if it is still a replica.
     pub leader: Option<NodeId>,
     /// The highest term in which a leader announced itself.
     pub term: Term,
@@ -60,12 +65,22 @@ impl Shard {
         Self {
             id,
             members,
+            standbys: Vec::new(),
             leader: None,
             term: Term(0),
             config_epoch,
             function_version: 0,
             colocation: ColocationReport::default(),
         }
+    }
+
+    /// Iterates over the members and then the standbys.
+    pub fn replicas(&self) -> impl DoubleEndedIterator<Item = NodeId> + Clone {
+        self.members.iter().chain(&self.standbys).copied()
+    }
+
+    pub fn has_replica(&self, node: NodeId) -> bool {
+        self.replicas().any(|replica| replica == node)
     }
 
     /// Returns the node to report as master: the leader or, if none is recorded, the first member,
@@ -97,6 +112,7 @@ pub struct Topology {
     /// Recently removed or replaced nodes.
     pub(crate) departures: Vec<Departure>,
     pub(crate) shards: Vec<Shard>,
+    pub(crate) primary_site: Site,
     pub(crate) slots: SlotMap,
     /// The desired voters of the topology group.
     pub(crate) voters: Vec<NodeId>,
@@ -145,6 +161,8 @@ impl Topology {
                 topology.slots.set(slot, Some(index));
             }
         }
+        topology.primary_site = plan.primary_site();
+        topology.assign_roles(plan.primary_site());
         topology
     }
 

@@ -290,6 +290,7 @@ impl Model {
             SourceAction::Settle => emit(&|model| {
                 model.job.settle(Side::Source);
             }),
+            SourceAction::Retain => unreachable!("the model has no standbys"),
             SourceAction::Wait | SourceAction::Done => {}
         }
         if mutant == Some(Mutant::UnsealOnTimeout)
@@ -391,6 +392,7 @@ impl Model {
                     emit(&|model| model.target.serve());
                 }
             }
+            TargetAction::Release => unreachable!("the model has no standbys"),
             TargetAction::Wait | TargetAction::Receive | TargetAction::Done => {}
         }
     }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use quoris_diagnostics::findings::{Finding, Severity};
 use quoris_diagnostics::job::MigrationJob;
 use quoris_diagnostics::json::{NodeDocument, ShardDocument};
+use quoris_diagnostics::sites::SiteState;
 use quoris_diagnostics::view::Role;
 use ts_rs::{Config, TS};
 
@@ -39,6 +40,7 @@ const DECLARATIONS: &[fn(&Config) -> String] = &[
     SessionDocument::decl,
     Severity::decl,
     ShardDocument::decl,
+    SiteState::decl,
     Status::decl,
 ];
 

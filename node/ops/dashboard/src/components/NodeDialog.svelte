@@ -34,7 +34,7 @@
   const operations = $derived.by((): Operation[] => {
     if (!node?.reachable) return []
     if (cluster.info(id, 'quoris_draining') === 1) return ['undrain']
-    return node.role === 'leader' ? ['drain'] : ['failover', 'drain']
+    return node.role === 'leader' || node.standby ? ['drain'] : ['failover', 'drain']
   })
 
   function ask(operation: Operation) {
@@ -61,7 +61,7 @@
   {#if node && shard}
     <DataView data={cluster.data}>
       <dl>
-        <div><dt>Shard</dt><dd>{cluster.shardLetter(shard.id)}, {node.role}</dd></div>
+        <div><dt>Shard</dt><dd>{cluster.shardLetter(shard.id)}, {node.standby ? 'standby' : node.role}</dd></div>
         {#if node.reachable}
           <div><dt>State</dt><dd>{node.health}</dd></div>
           <div><dt>Commands</dt><dd>{formatOrUnknown(cluster.info(id, 'instantaneous_ops_per_sec'), formatCount)} per second</dd></div>
@@ -74,6 +74,7 @@
         {:else}
           <div><dt>State</dt><dd class="error">unreachable: {node.error}</dd></div>
         {/if}
+        {#if (cluster.status?.sites.length ?? 0) > 1}<div><dt>Site</dt><dd>{node.site}</dd></div>{/if}
         {#if node.zone}<div><dt>Zone</dt><dd>{node.zone}</dd></div>{/if}
         <div><dt>ID</dt><dd class="mono">{node.id}</dd></div>
       </dl>

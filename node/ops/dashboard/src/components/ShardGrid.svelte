@@ -25,9 +25,10 @@
   const name = (node: NodeDocument) => (byHost ? node.address.slice(host(node).length) : node.address)
 
   function statusLabel(node: NodeDocument): string {
-    if (!node.reachable) return 'Unreachable'
+    if (!node.reachable) return node.standby ? `Unreachable standby in ${node.site}` : 'Unreachable'
     if (node.health !== 'ok') return node.health
     if (node.role === 'leader') return 'Leader'
+    if (node.standby) return `Standby in ${node.site}`
     if (node.lag_entries === null) return 'Lag unknown'
     return node.lag_entries > IN_SYNC_LAG_MAX ? `Lag: ${formatCount(node.lag_entries)} entries` : 'In sync'
   }

@@ -82,7 +82,7 @@ ended_ms: number,
  */
 last_error: string, };
 
-export type NodeDocument = { id: string, address: string, role: Role, reachable: boolean, error: string | null, version: string | null, keys: number | null, memory_bytes: number | null, zone: string, health: string, lag_entries: number | null, };
+export type NodeDocument = { id: string, address: string, role: Role, reachable: boolean, error: string | null, version: string | null, keys: number | null, memory_bytes: number | null, zone: string, site: string, standby: boolean, health: string, lag_entries: number | null, };
 
 export type NodeReplies<R> = {
 /**
@@ -123,6 +123,21 @@ export type Severity = "advice" | "degraded" | "broken";
 
 export type ShardDocument = { id: string, slots: Array<[number, number]>, slot_count: number, nodes: Array<NodeDocument>, };
 
+export type SiteState = { name: string, primary: boolean, nodes: number,
+/**
+ * The nodes that have just received an entry of their shard's log.
+ */
+replicating_nodes: number,
+/**
+ * The least number of nodes that a shard has there.
+ */
+replicas: number,
+/**
+ * The age of the oldest write that no node of a standby site has. `None` for the primary site,
+ * and if a shard has no node there or no leader.
+ */
+lag_ms: number | null, };
+
 export type Status = {
 /**
  * Why `jobs` is empty although there may be migrations.
@@ -139,4 +154,4 @@ local_node: string, state: 'ok' | Severity, epoch: number, cluster_version: numb
 /**
  * The keys of the leaders that have responded.
  */
-keys: number, shards: Array<ShardDocument>, jobs: Array<MigrationJob>, findings: Array<Finding>, };
+keys: number, shards: Array<ShardDocument>, sites: Array<SiteState>, jobs: Array<MigrationJob>, findings: Array<Finding>, };

@@ -16,6 +16,7 @@
   import MigrationList from '../components/MigrationList.svelte'
   import NodeDialog from '../components/NodeDialog.svelte'
   import ShardGrid from '../components/ShardGrid.svelte'
+  import SiteTable from '../components/SiteTable.svelte'
 
   const TITLES = {
     ok: 'Healthy',
@@ -43,6 +44,13 @@
           {#if status.findings.length}<Findings findings={status.findings} />{/if}
 
           <MetricTiles />
+
+          {#if status.sites.length > 1}
+            <section class="card" aria-labelledby="sites">
+              <h2 id="sites">Sites</h2>
+              <SiteTable sites={status.sites} />
+            </section>
+          {/if}
 
           <section class="card" aria-labelledby="nodes">
             <h2 id="nodes">Shards and nodes</h2>

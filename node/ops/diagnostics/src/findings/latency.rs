@@ -43,7 +43,8 @@ fn check_links(status: &ClusterStatus, leader: &Member) -> Vec<Finding> {
          the nodes, or move the replicas closer together."
     };
     let describe = |(id, micros): (&String, &u64)| {
-        let (from, to) = (&leader.address, &status.node(id)?.member.address);
+        let member = Some(&status.node(id)?.member).filter(|member| !member.is_standby)?;
+        let (from, to) = (&leader.address, &member.address);
         let text = format!("a round trip from {from} to {to} takes {}", format_ms(*micros));
         Some(Finding::advice(text, explanation))
     };

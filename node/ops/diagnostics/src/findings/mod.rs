@@ -12,6 +12,7 @@ mod nodes;
 mod raft;
 mod recovery;
 mod shards;
+mod sites;
 mod slots;
 
 use std::cmp::Reverse;
@@ -99,12 +100,13 @@ pub fn diagnose(status: &ClusterStatus) -> Vec<Finding> {
     findings.extend(audit(status));
     findings.extend(archive::check(status));
     findings.extend(feeds::check(status));
+    findings.extend(sites::check(status));
     sort(&mut findings);
     findings
 }
 
-/// Like [`diagnose`], without the findings of [`audit()`] and about the archive and the feeds, which
-/// waiting does not resolve.
+/// Like [`diagnose`], without the findings of [`audit()`] and about the archive, the feeds and the
+/// sites, which waiting does not resolve.
 pub fn diagnose_service(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(raft::check(status));

@@ -105,8 +105,7 @@ fn check_shard(
                 .unwrap_or_else(|| cannot_commit_finding(name, effect, &group, &voters, status)),
         );
     }
-    let members = shard.members.iter();
-    findings.extend(members.filter_map(|member| {
+    findings.extend(shard.replicas().filter_map(|member| {
         busy_finding(member, status)
             .or_else(|| check_member(member, name, &group, topology, status))
     }));
@@ -283,7 +282,7 @@ fn cannot_commit_finding(
         let last_resort = "Only if the directories are lost for good, continue from the survivors, \
                            which can lose the latest writes.";
         let is_lost = |shard: &Shard| {
-            !shard.slots.is_empty() && !shard.members.iter().any(|member| has_data(&member.id))
+            !shard.slots.is_empty() && !shard.replicas().any(|member| has_data(&member.id))
         };
         let (source, alternative) = if status.view.shards.iter().any(is_lost) {
             let archives = status.archiving_member().is_some();
@@ -341,7 +340,8 @@ fn check_member(
     status: &ClusterStatus,
 ) -> Option<Finding> {
     let (id, address) = (&member.id, &member.address);
-    let name = format!("{address} of {shard_name}");
+    let site = member.is_standby.then(|| format!(" in the standby site {}", member.site));
+    let name = format!("{address} of {shard_name}{}", site.unwrap_or_default());
     let node = status.node(id)?;
     let report = match &node.report {
         Ok(report) => report,

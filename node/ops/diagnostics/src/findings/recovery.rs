@@ -6,9 +6,14 @@ use std::collections::BTreeSet;
 use super::Finding;
 use crate::status::ClusterStatus;
 
-/// The `recover` subcommand with all nodes that responded.
+/// The `recover` subcommand with all nodes that responded, or `site promote` if those are standbys.
 pub(super) fn command(status: &ClusterStatus) -> String {
     let survivors = status.nodes.iter().filter(|node| node.report.is_ok());
+    if let Some(first) = survivors.clone().next()
+        && survivors.clone().all(|node| node.member.is_standby)
+    {
+        return format!("site promote {} {}", first.member.site, first.member.address);
+    }
     let addresses: Vec<String> = survivors.map(|node| node.member.address.to_string()).collect();
     format!("recover {}", addresses.join(" "))
 }

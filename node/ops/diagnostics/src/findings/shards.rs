@@ -59,7 +59,8 @@ fn check_placement(index: usize, shard: &Shard, status: &ClusterStatus) -> Optio
     let host = |member: &Member| Some(member.address.host.clone());
     let zone = |member: &Member| (!member.zone.is_empty()).then(|| member.zone.clone());
     let find_concentration = |kind: &str, domain_of: &dyn Fn(&Member) -> Option<String>| {
-        let cluster_counts = count_by_name(status.view.members().filter_map(domain_of));
+        let primary = status.view.members().filter(|member| !member.is_standby);
+        let cluster_counts = count_by_name(primary.filter_map(domain_of));
         let shard_counts = count_by_name(shard.members.iter().filter_map(domain_of));
         let size = shard.members.len();
         let (name, nodes) = shard_counts.into_iter().max_by_key(|(_, nodes)| *nodes)?;

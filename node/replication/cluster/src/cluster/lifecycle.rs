@@ -33,6 +33,7 @@ use crate::peers::own_address::{self, OwnAddress};
 use crate::replicas::digests::Digests;
 use crate::replicas::memory::MemoryReports;
 use crate::replicas::migrations::Migrations;
+use crate::replicas::standbys::Standbys;
 use crate::tasks::Tasks;
 use crate::topology::groups::{Groups, Running};
 use crate::topology::proposals::Proposer;
@@ -66,7 +67,7 @@ impl Cluster {
         let topology = bootstrap_config.initial_topology(meta);
         addresses.record(&topology);
         let view = Rc::new(ClusterView::new(bootstrap_config, options, topology));
-        let (groups, tasks) = (Rc::new(Groups::default()), Rc::new(Tasks::start()));
+        let (groups, tasks) = (Rc::new(Groups::new(view.clone())), Rc::new(Tasks::start()));
         let versions = Versions::new(view.topology().cluster_version(), stop.clone(), env);
         let pending_proposals = PendingProposals::default();
         let proposer = Rc::new(Proposer::new(
@@ -154,6 +155,7 @@ impl Cluster {
             migrations: gossip.migrations.clone(),
             gateways: gossip.gateways.clone(),
             redis_replicas: gossip.redis_replicas.clone(),
+            standbys: Rc::new(Standbys::new(gossip.view.clone(), gossip.groups.clone())),
             versions: gossip.versions.clone(),
             tasks: gossip.tasks.clone(),
             proposer,
@@ -201,6 +203,7 @@ impl Cluster {
         self.tasks.spawn(gossip::contact_seeds(self.gossip.clone()));
         self.tasks.spawn(recovery::contact_lost_nodes(Rc::clone(self)));
         self.tasks.spawn(gossip::ping_loop(self.gossip.clone()));
+        self.tasks.spawn(self.standbys.clone().sample_commits());
         self.tasks.spawn(recovery::check_fence(Rc::clone(self)));
         self.tasks.spawn(finalize::finalize_while_outdated(Rc::clone(self)));
         Ok(())

@@ -33,6 +33,7 @@ use crate::replicas::digests::Digests;
 use crate::replicas::memory::MemoryReports;
 use crate::replicas::migrations::Migrations;
 use crate::replicas::redis_replicas::RedisReplicas;
+use crate::replicas::standbys::Standbys;
 use crate::tasks::Tasks;
 use crate::topology::groups::Groups;
 use crate::topology::proposals::Proposer;
@@ -58,6 +59,7 @@ pub struct Cluster {
     pub migrations: Rc<Migrations>,
     pub gateways: Rc<Gateways>,
     pub redis_replicas: Rc<RedisReplicas>,
+    pub standbys: Rc<Standbys>,
     pub versions: Rc<Versions>,
     pub(crate) tasks: Rc<Tasks>,
     pub proposer: Rc<Proposer>,

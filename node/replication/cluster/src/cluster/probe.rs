@@ -32,7 +32,14 @@ impl Cluster {
         let topology_voters = topology.voters().iter().map(NodeId::raft_id);
         let is_polling = self.groups.topology_group().is_some_and(|group| group.has_fault());
         let polled_leader = self.proposer.polled_leader().filter(|_| is_polling);
+        let lags = self.standbys.lags().into_iter();
+        let retaining = topology.migrations().iter().filter(|job| job.awaits_standbys);
         NodeHealth {
+            is_standby: self.view.is_standby(),
+            standby_lags_ms: lags
+                .map(|(id, lag)| (id.to_string(), lag.as_millis() as u64))
+                .collect(),
+            retaining_migrations: retaining.count(),
             shard: self.group_health(self.groups.shard_group(), &shard_voters.collect(), |loss| {
                 loss.shard
             }),

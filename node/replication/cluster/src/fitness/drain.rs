@@ -50,10 +50,12 @@ impl Drain {
         }
     }
 
-    /// Whether a peer is eligible for a leadership transfer: it is not drained, and its priority is
-    /// not 0.
+    /// Whether a peer is eligible for a leadership transfer: it is neither drained nor a standby, and
+    /// its priority is not 0.
     pub fn may_lead(&self, node: RaftId) -> bool {
-        !self.is_peer_drained(node) && self.placement.priority(node) != 0
+        !self.is_peer_drained(node)
+            && self.placement.priority(node) != 0
+            && !self.placement.is_standby(node)
     }
 
     fn is_peer_drained(&self, node: RaftId) -> bool {

@@ -58,6 +58,12 @@ impl Placement {
         self.status(node).priority
     }
 
+    /// A standby votes only during a switch of sites, and would hand the leadership back.
+    pub(crate) fn is_standby(&self, node: RaftId) -> bool {
+        let topology = self.view.topology();
+        topology.node_by_raft_id(node).is_some_and(|node| topology.is_standby(node.id))
+    }
+
     /// Whether this node keeps its shard's leader where it is.
     pub fn pins_leader(&self) -> bool {
         self.local.get().pins_leader

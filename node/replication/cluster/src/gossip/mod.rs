@@ -571,7 +571,7 @@ impl Gossip {
         }
         if shard == Some(self.view.shard_id()) {
             self.digests.update(node.raft_id(), verified);
-            if let Some(report) = sync {
+            if let Some(report) = sync.filter(|_| !self.view.is_distant(node.raft_id())) {
                 self.sync_pacing.on_report(Some(node.raft_id()), report, Instant::now());
             }
             if has_redis_replicas {

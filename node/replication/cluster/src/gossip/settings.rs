@@ -35,11 +35,13 @@ impl Gossip {
         has_changed
     }
 
-    /// Waits, up to the quorum timeout, until `version` is in effect on every node that answers.
+    /// Waits, up to the quorum timeout, until `version` is in effect on every awaited node that
+    /// answers.
     pub async fn wait_for_settings(self: &Rc<Self>, version: u64) {
         let (timing, started_at) = (self.peers.timing(), Instant::now());
         let is_awaited = |node: &NodeId| {
             self.settings_status(*node).version < version
+                && !self.view.is_distant(node.raft_id())
                 && match self.monitor.health_of(*node).liveness {
                     Liveness::Alive => true,
                     // The ping may have used a connection from before the node's restart.

@@ -1,7 +1,6 @@
 //! Tracks which nodes have received a change to the ACL users. Each change increments the ACL
 //! version, which peers report in their pings.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use futures::future::join_all;
@@ -63,12 +62,11 @@ impl Gossip {
         let is_majority = |nodes: &[NodeId]| {
             2 * nodes.iter().filter_map(|node| version_of(*node)).count() > nodes.len()
         };
-        let mut shards = BTreeMap::<_, Vec<_>>::new();
-        topology.nodes().for_each(|node| shards.entry(node.shard).or_default().push(node.id));
         // The topology does not tell the voters of a shard from its learners.
         let has_majority = self.groups.shard_group().is_some_and(|group| group.has_quorum())
             || is_majority(topology.voters())
-            || shards.values().any(|members| is_majority(members));
+            || topology.shards().iter().any(|shard| is_majority(&shard.members))
+            || topology.has_standbys() && self.monitor.reaches_shard_quorum();
         topology.nodes().filter_map(|node| version_of(node.id)).max().filter(|_| has_majority)
     }
 
@@ -86,11 +84,11 @@ impl Gossip {
         self.view.topology().user_version()
     }
 
-    /// Returns the live peers that have not reported this ACL version yet.
+    /// Returns the live, awaited peers that have not reported this ACL version yet.
     fn peers_below_user_version(&self, version: u64) -> Vec<NodeId> {
         let (versions, health) = (self.state.peer_user_versions.borrow(), self.monitor.detector());
         let (now, timeout) = (Instant::now(), self.peers.timing().failure_timeout());
-        let mut peers = self.view.peer_ids();
+        let mut peers = self.view.awaited_peers();
         peers.retain(|node| {
             health.health(*node, now, timeout).liveness == Liveness::Alive
                 && versions.get(node).is_none_or(|reported| *reported < version)

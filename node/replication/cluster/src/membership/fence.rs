@@ -158,6 +158,7 @@ impl Membership {
         }
         self.enforce_fence();
         self.view.notify_change();
+        self.view.notify_routing_change(RoutingChange::Topology);
         let bytes = serde_json::to_vec(&*self.recovery.fence.borrow());
         let stored = self.meta.put_durable(FENCE_KEY, &bytes.expect("a fence serializes as JSON"));
         if self.is_fenced() && !was_fenced {

@@ -8,7 +8,9 @@
 
 use futures::future::join_all;
 use quoris_topology::format::Liveness;
-use quoris_topology::{Address, Change, Node, NodeId, Plan, Secret, Shard, ShardId, Topology};
+use quoris_topology::{
+    Address, Change, Node, NodeId, Plan, Secret, Shard, ShardId, Site, Topology,
+};
 use quoris_types::ReplyCode;
 
 use crate::cluster::Cluster;
@@ -42,6 +44,8 @@ pub enum MembershipError {
     NoShards,
     #[error("node {0} is already in shard {1}")]
     InOtherShard(NodeId, ShardId),
+    #[error("node {0} is already in site {1}")]
+    InOtherSite(NodeId, Site),
     #[error(
         "shard {shard} has no quorum: {alive} of its {count} voters are reachable and have their \
          data"
@@ -60,14 +64,15 @@ pub enum MembershipError {
 
 impl Cluster {
     /// Adds a node to the topology and returns its invitation. `local_host` is a host of this node,
-    /// used if it does not know its own address yet. `hash_seed` is the cluster's seed.
+    /// used if it does not know its own address yet. `hash_seed` is the cluster's seed. Without a
+    /// `site`, the node joins the primary one.
     ///
     /// # Errors
     /// Returns the reason why the node cannot join.
     pub async fn invite(
         &self,
         (node, address): (NodeId, Address),
-        choice: ShardChoice,
+        (choice, site): (ShardChoice, Option<Site>),
         local_host: String,
         hash_seed: [u8; 16],
     ) -> Result<Plan, MembershipError> {
@@ -91,7 +96,8 @@ impl Cluster {
         let is_added = |topology: &Topology| topology.node(node).is_some();
         let mut is_known = is_added(&topology);
         if !is_known {
-            let change = change_for_new_node(&topology, (node, address.clone()), choice)?;
+            let site = site.clone().unwrap_or_else(|| topology.primary_site().clone());
+            let change = change_for_new_node(&topology, (node, address.clone()), choice, site)?;
             match self.proposer.commit_change(&change).await {
                 // An earlier request has added it, and the local topology lags.
                 Err(error) if error.is_refusal(ReplyCode::NodeExists) => is_known = true,
@@ -100,6 +106,9 @@ impl Cluster {
             self.proposer.wait_for_topology(is_added).await?;
         }
         if is_known && let Some(existing) = self.view.topology().node(node) {
+            if site.is_some_and(|site| site != existing.site) {
+                return Err(MembershipError::InOtherSite(node, existing.site.clone()));
+            }
             self.proposer.commit_change(&change_for_known_node(existing, address, choice)?).await?;
         }
         let secret = Secret(self.view.bootstrap_config().secret().reveal().to_owned());
@@ -147,7 +156,9 @@ impl Cluster {
                 };
             };
             let shard = topology.shard(existing.shard).expect("a node has a shard");
-            if !topology.slots_of(shard.id).is_empty() {
+            let may_vote =
+                !topology.is_standby(node) || self.leaders.voters_of(shard).contains(&node);
+            if may_vote && !topology.slots_of(shard.id).is_empty() {
                 // Ping again, because a member may have failed since the last round.
                 let me = self.view.local_id();
                 let others = shard.members.iter().filter(|member| **member != me);
@@ -161,7 +172,7 @@ impl Cluster {
                 result => result?,
             }
             let has_removal = |topology: &Topology| {
-                shard.members.iter().any(|member| topology.node(*member).is_none())
+                shard.replicas().any(|replica| topology.node(replica).is_none())
             };
             self.proposer.wait_for_topology(has_removal).await?;
         }
@@ -214,16 +225,18 @@ fn change_for_new_node(
     topology: &Topology,
     (node, address): (NodeId, Address),
     choice: ShardChoice,
+    site: Site,
 ) -> Result<Change, MembershipError> {
     let shard = match choice {
-        ShardChoice::New(shard) => return Ok(Change::AddShard(Node::new(node, shard, address))),
-        ShardChoice::Shard(shard) => shard,
+        ShardChoice::New(shard) | ShardChoice::Shard(shard) => shard,
         ShardChoice::Smallest => {
-            let smallest = topology.shards().iter().min_by_key(|shard| shard.members.len());
-            smallest.ok_or(MembershipError::NoShards)?.id
+            let node_count = |shard: &&Shard| topology.replicas_in(shard, &site).count();
+            topology.shards().iter().min_by_key(node_count).ok_or(MembershipError::NoShards)?.id
         }
     };
-    Ok(Change::AddNode(Node::new(node, shard, address)))
+    let node = Node { site, ..Node::new(node, shard, address) };
+    let is_first = matches!(choice, ShardChoice::New(_));
+    Ok(if is_first { Change::AddShard(node) } else { Change::AddNode(node) })
 }
 
 /// Returns the change for a node that was invited before. Its address may have changed since.

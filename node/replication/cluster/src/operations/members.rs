@@ -33,11 +33,10 @@ pub(crate) async fn reconcile_shard_members(cluster: Rc<Cluster>, group: GroupHa
     reconcile(&cluster, &group, |cluster| {
         let topology = cluster.view.topology();
         let shard = topology.shard(cluster.view.shard_id())?;
-        let voters = cluster.without_lost(&shard.members);
         Some(DesiredMembership {
-            voters,
+            voters: cluster.without_lost(&shard.members),
+            learners: cluster.without_lost(&shard.standbys),
             never_seen: cluster.monitor.never_seen_peers(),
-            ..DesiredMembership::default()
         })
     })
     .await;
@@ -161,7 +160,7 @@ impl Cluster {
         if is_checked && topology.voters().iter().all(|voter| is_alive(*voter)) {
             return None;
         }
-        let voters = revise_voters(topology.nodes(), topology.voters(), is_alive);
+        let voters = revise_voters(topology.primary_nodes(), topology.voters(), is_alive);
         if voters != topology.voters() {
             return Some(Change::SetVoters { voters });
         }

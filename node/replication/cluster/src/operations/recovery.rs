@@ -14,7 +14,7 @@ use futures::future::join_all;
 use quoris_consensus::GroupHandle;
 use quoris_env::next_tick;
 use quoris_storage::{MetaError, TERMS_PER_GENERATION, replace_private_file};
-use quoris_topology::recovery::protocol::{GroupKind, LogStatus, NodeStatus};
+use quoris_topology::recovery::protocol::{AppliedState, GroupKind, LogStatus, NodeStatus};
 use quoris_topology::recovery::{Completion, Fence, PoisonCommand};
 use quoris_topology::{Change, NodeId};
 use quoris_types::{ReplyCode, Term};
@@ -48,7 +48,7 @@ pub enum RecoveryError {
 }
 
 impl Cluster {
-    /// Returns this node's state. `local_host` is the address at which the request arrived.
+    /// Returns this node's state, without that of its engine. `local_host` is the address at which the request arrived.
     ///
     /// # Errors
     /// [`RecoveryError::Starting`].
@@ -72,6 +72,7 @@ impl Cluster {
             shard_log,
             topology_log,
             poison: self.membership.poison(),
+            applied: AppliedState::default(),
         })
     }
 

@@ -136,11 +136,10 @@ impl Leaders {
             Some(group) => Some(group.watch().borrow().voters.clone()),
             None => self.shard_voters.borrow().get(&shard.id).cloned(),
         };
-        let members = shard.members.iter().copied();
         // A node that has lost its log knows no voters.
         match voters.filter(|voters| !voters.is_empty()) {
-            Some(voters) => members.filter(|member| voters.contains(&member.raft_id())).collect(),
-            None => members.collect(),
+            Some(voters) => shard.replicas().filter(|it| voters.contains(&it.raft_id())).collect(),
+            None => shard.members.clone(),
         }
     }
 
@@ -224,7 +223,7 @@ impl Leaders {
         let (peers, cluster_id) = (&self.peers, self.view.cluster_id());
         let is_reachable =
             |node: &NodeId| self.monitor.health_of(*node).liveness != Liveness::Failed;
-        let requests = self.view.peer_ids().into_iter().filter(is_reachable).map(|node| {
+        let requests = self.view.awaited_peers().into_iter().filter(is_reachable).map(|node| {
             let announcement = announcement.clone();
             timeout(
                 self.peers.timing().shutdown_timeout(),

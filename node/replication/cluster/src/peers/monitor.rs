@@ -101,7 +101,7 @@ impl PeerMonitor {
     /// node. A silent peer counts as alive if another node reaches it, or if at least half of all
     /// nodes are silent.
     pub fn cut_off_from(&self, has_stream: impl Fn(RaftId) -> bool) -> Vec<RaftId> {
-        let (peers, detector) = (self.view.peer_ids(), self.detector());
+        let (peers, detector) = (self.view.awaited_peers(), self.detector());
         let silent_count = peers.iter().filter(|it| detector.is_unresponsive(**it)).count();
         let lacks_majority = 2 * silent_count > peers.len();
         let is_recent = |at: Instant| at.elapsed() < self.timing.ping_interval() * 2;

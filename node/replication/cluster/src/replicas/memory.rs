@@ -95,8 +95,8 @@ impl MemoryReports {
 
     /// Returns the least free memory in bytes that another node has reported, or `u64::MAX`.
     pub fn peer_free_memory_min(&self) -> u64 {
-        let (topology, by_peer) = (self.view.topology(), self.by_peer.borrow());
-        let peers = topology.nodes().filter_map(|node| by_peer.get(&node.id.raft_id()));
+        let (nodes, by_peer) = (self.view.awaited_peers(), self.by_peer.borrow());
+        let peers = nodes.iter().filter_map(|node| by_peer.get(&node.raft_id()));
         peers.map(|peer| peer.memory.free_bytes()).min().unwrap_or(u64::MAX)
     }
 

@@ -4,4 +4,5 @@ pub(crate) mod digests;
 pub(crate) mod memory;
 pub(crate) mod migrations;
 pub(crate) mod redis_replicas;
+pub(crate) mod standbys;
 pub(crate) mod sync_pacing;

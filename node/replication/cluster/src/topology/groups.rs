@@ -2,11 +2,14 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use quoris_bus::Timing;
 use quoris_consensus::{GroupEnv, GroupHandle};
 use quoris_types::RaftId;
 use serde::{Deserialize, Serialize};
+
+use crate::topology::view::ClusterView;
 
 /// The groups that a node leads without a quorum. Pings carry this, because such a leader keeps
 /// sending heartbeats and the members that receive them cannot tell.
@@ -17,8 +20,10 @@ pub struct QuorumLoss {
 }
 
 /// This node's handles of its shard's group and the topology group.
-#[derive(Default)]
-pub struct Groups(RefCell<Option<Running>>);
+pub struct Groups {
+    view: Rc<ClusterView>,
+    running: RefCell<Option<Running>>,
+}
 
 #[derive(Clone)]
 pub(crate) struct Running {
@@ -30,14 +35,18 @@ pub(crate) struct Running {
 }
 
 impl Groups {
+    pub(crate) fn new(view: Rc<ClusterView>) -> Self {
+        Self { view, running: RefCell::default() }
+    }
+
     /// Returns the shard's group, or `None` before the node has started and after it has stopped.
     pub fn shard_group(&self) -> Option<GroupHandle> {
-        self.0.borrow().as_ref().map(|running| running.shard.clone())
+        self.running.borrow().as_ref().map(|running| running.shard.clone())
     }
 
     /// Returns the topology group, or `None` before the node has started and after it has stopped.
     pub fn topology_group(&self) -> Option<GroupHandle> {
-        self.0.borrow().as_ref().map(|running| running.topology.clone())
+        self.running.borrow().as_ref().map(|running| running.topology.clone())
     }
 
     /// The shard's group and the topology group, in that order, if they are running.
@@ -51,16 +60,16 @@ impl Groups {
     }
 
     pub(crate) fn set_running(&self, running: Running) {
-        self.0.replace(Some(running));
+        self.running.replace(Some(running));
     }
 
     pub(crate) fn running(&self) -> Option<Running> {
-        self.0.borrow().clone()
+        self.running.borrow().clone()
     }
 
     /// Stops the topology group, and releases the shard's group for its owner to stop.
     pub(crate) async fn shut_down(&self) {
-        if let Some(running) = self.0.take() {
+        if let Some(running) = self.running.take() {
             running.topology.shutdown().await;
         }
     }
@@ -70,13 +79,23 @@ impl Groups {
         self.both().any(|group| group.is_recovering())
     }
 
+    /// Whether this node has its role in the shard: it votes, or is a standby that has caught up since
+    /// it started. Any other learner may have only part of the data.
+    pub fn is_established(&self) -> bool {
+        let is_standby = |shard: &GroupHandle| {
+            !shard.is_catching_up() && !shard.is_recovering() && self.view.is_standby()
+        };
+        let running = self.running.borrow();
+        running.as_ref().is_some_and(|it| it.shard.is_voter() || is_standby(&it.shard))
+    }
+
     /// Returns the offset reported to peers and clients. It is 0 until this replica has caught up
-    /// and votes, and while its disk is hung.
+    /// and [has its role](Groups::is_established), and while its disk is hung.
     pub(crate) fn advertised_offset(&self) -> u64 {
         let serves_reads = |Running { shard, env, .. }: &Running| {
-            shard.is_voter() && !shard.is_catching_up() && !env.disk_health.is_hung()
+            self.is_established() && !shard.is_catching_up() && !env.disk_health.is_hung()
         };
-        if self.0.borrow().as_ref().is_some_and(serves_reads) { self.offset() } else { 0 }
+        if self.running.borrow().as_ref().is_some_and(serves_reads) { self.offset() } else { 0 }
     }
 
     /// Returns the shard's applied index plus one, or 0 if nothing is applied, as in

@@ -90,6 +90,31 @@ impl ClusterView {
         self.topology().nodes().map(|node| node.id).filter(|node| *node != me).collect()
     }
 
+    /// Whether this node is in a standby site.
+    pub fn is_standby(&self) -> bool {
+        self.topology.borrow().is_standby(self.local_id())
+    }
+
+    /// Whether `node` is a standby in another site. No request of this node may wait for it.
+    pub fn is_distant(&self, node: RaftId) -> bool {
+        let topology = self.topology.borrow();
+        topology.node_by_raft_id(node).is_some_and(|it| topology.is_distant(it, self.local_id()))
+    }
+
+    /// Whether this node is [distant](Self::is_distant) for `node`.
+    pub fn is_distant_for(&self, node: RaftId) -> bool {
+        let topology = self.topology.borrow();
+        let nodes = topology.node(self.local_id()).zip(topology.node_by_raft_id(node));
+        nodes.is_some_and(|(own, other)| topology.is_distant(own, other.id))
+    }
+
+    /// The peers that are not [distant](Self::is_distant).
+    pub fn awaited_peers(&self) -> Vec<NodeId> {
+        let mut peers = self.peer_ids();
+        peers.retain(|node| !self.is_distant(node.raft_id()));
+        peers
+    }
+
     pub(crate) fn node_id(&self, raft_id: RaftId) -> Option<NodeId> {
         self.topology().node_by_raft_id(raft_id).map(|node| node.id)
     }

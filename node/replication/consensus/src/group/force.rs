@@ -10,8 +10,8 @@
 
 use std::collections::BTreeSet;
 
-use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::{EntryPayload, RaftLogReader as _};
 use quoris_types::{LogPosition, RaftId, Term};
 
 use super::{GroupHandle, stopped_error};
@@ -31,6 +31,19 @@ impl GroupHandle {
             (state.log_ids.last().copied().map(to_position), membership.get_joint_config().clone())
         });
         self.0.scope.run(read).await.map_err(stopped_error)
+    }
+
+    /// Returns the time of the last batch in this node's log, which may not be committed or applied.
+    pub async fn last_batch_time_ms(&self) -> Option<u64> {
+        let (mut store, end) = (self.0.store.clone(), self.0.store.bounds().end());
+        // Elections and changes of membership add only a few entries.
+        for index in (0..end.0).rev().take(64) {
+            let entry = store.try_get_log_entries(index..=index).await.ok()?.pop()?;
+            if let EntryPayload::Normal(batch) = entry.payload {
+                return Some(batch.stamp.now_ms);
+            }
+        }
+        None
     }
 
     /// Makes this node the only voter as of `term`, and starts an election. A node that has lost

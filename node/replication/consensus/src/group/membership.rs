@@ -25,6 +25,9 @@
 //! For the same reason, voters that have been unreachable for a long time are demoted if that
 //! increases the fault tolerance: when two of five nodes have failed, the remaining three can then
 //! tolerate one more failure. Demoted nodes are promoted again when they return.
+//!
+//! Voters that are to remain as learners keep their votes until a majority of the desired voters is
+//! ready. A switch to a site that has become unreachable therefore leaves the group as it is.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -242,6 +245,10 @@ fn next_voters(current: &MembershipView, desired: &DesiredMembership) -> BTreeSe
     let promotable =
         desired.voters.difference(&current.voters).filter(|node| current.ready.contains(node));
     let promotable: Vec<RaftId> = promotable.copied().collect();
+    let is_takeover_possible = fault_tolerance(&desired.voters, &current.ready).is_some();
+    if !is_takeover_possible && !current.voters.is_disjoint(&desired.learners) {
+        return current.voters.clone();
+    }
     if desired.voters.is_subset(&current.ready) {
         return retained.into_iter().chain(promotable).collect();
     }
@@ -383,6 +390,15 @@ mod tests {
             Some(MembershipStep::AddLearner(3)),
             "node 2 is absent"
         );
+    }
+
+    #[test]
+    fn voters_hand_over_to_learners_only_once_a_majority_of_those_is_ready() {
+        let desired = DesiredMembership { learners: set(&[1, 2, 3]), ..voters(&[4, 5, 6]) };
+        let step = |ready: &[RaftId]| next_step(&view(&[1, 2, 3], &[4, 5, 6], ready), &desired);
+        assert_eq!(step(&[1, 2, 3]), None);
+        assert_eq!(step(&[1, 2, 3, 4]), None);
+        assert_eq!(step(&[1, 2, 3, 4, 5]), Some(MembershipStep::SetVoters(set(&[1, 4, 5]))));
     }
 
     /// A group whose nodes fail and return between the steps.

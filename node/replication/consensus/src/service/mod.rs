@@ -62,7 +62,8 @@ impl Raft for RaftService {
         let first = inbound.message().await?;
         let mut first =
             first.ok_or_else(|| Status::invalid_argument("the append stream is empty"))?;
-        let member = self.groups.find(first.route.take())?;
+        let (groups, leader) = (self.groups.clone(), first.route.as_ref().map_or(0, |it| it.from));
+        let member = groups.find(first.route.take())?;
         check_against_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take())
             .await?;
         let incoming_entry = member.incoming_entry.clone();
@@ -78,6 +79,8 @@ impl Raft for RaftService {
             let now = Instant::now();
             let _ = arrival_sender.send(now);
             let request = request?;
+            // A promotion fences leaders that are still running.
+            groups.check_not_fenced(leader)?;
             let (is_resume_finished, applying) = (request.is_resume_finished, request.applying);
             let mut request = decode_append_request(request)?;
             codec::check_consecutive(request.prev_log_id, request.entries.iter())?;

@@ -83,6 +83,14 @@ impl Registry {
         self.fenced.lock().expect("the mutex is not poisoned").extend(nodes);
     }
 
+    /// Fails if the node has been [fenced](Registry::fence).
+    pub(super) fn check_not_fenced(&self, node: RaftId) -> Result<(), Status> {
+        if self.fenced.lock().expect("the mutex is not poisoned").contains(&node) {
+            return Err(Status::permission_denied(format!("node {node:016x} was declared lost")));
+        }
+        Ok(())
+    }
+
     /// Registers a group. Returns `None` if it is already registered.
     pub(crate) fn register(
         &self,
@@ -102,10 +110,8 @@ impl Registry {
     /// or an unknown group, and one from a member with a different kind of log.
     pub(super) fn find(&self, route: Option<Route>) -> Result<Member, Status> {
         let route = route.ok_or_else(|| Status::invalid_argument("route is missing"))?;
-        let fenced = self.fenced.lock().expect("the mutex is not poisoned");
-        if let Some(node) = [route.from, route.to].iter().find(|node| fenced.contains(node)) {
-            return Err(Status::permission_denied(format!("node {node:016x} was declared lost")));
-        }
+        self.check_not_fenced(route.from)?;
+        self.check_not_fenced(route.to)?;
         let group = GroupId(route.group_id);
         let groups = self.groups.lock().expect("the mutex is not poisoned");
         let Some(member) = groups.get(&group) else {

@@ -1,7 +1,8 @@
 //! Runs a command of a standalone client on all nodes, and merges their replies.
 //!
 //! The gateway runs the command first, so an invalid one changes no node. The other nodes then run it
-//! in parallel. It is not atomic: if some fail, the error names them.
+//! in parallel. It is not atomic: if some fail, the error names them. The standbys of other sites are
+//! left out.
 
 pub(crate) mod merge;
 
@@ -184,7 +185,7 @@ pub(crate) async fn run_on_peers(
 ) -> Results {
     let (cluster, is_optional) = (&gateway.cluster, matches!(required, Required::None));
     let mut command = RemoteCommand::new(args.from(0), reply_bytes_max(gateway));
-    let mut nodes = cluster.view.peer_ids();
+    let mut nodes = cluster.view.awaited_peers();
     if is_optional {
         nodes.retain(|node| cluster.monitor.health_of(*node).liveness != Liveness::Failed);
     } else {
@@ -223,7 +224,7 @@ impl Results {
         let mut effect = format!(
             "it was executed on {} of {} nodes",
             self.replies.len(),
-            topology.nodes().len()
+            1 + cluster.view.awaited_peers().len()
         );
         let replies = self.replies.into_iter().map(|(node, reply)| NodeReply {
             address: address_of(cluster, node),

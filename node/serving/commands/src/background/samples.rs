@@ -98,7 +98,8 @@ fn build_sample(server: &Server, before: &Counters, now: &Counters) -> Sample {
 /// In log entries: how far the slowest follower is behind on a leader, otherwise how many committed
 /// entries are not yet applied.
 fn replication_lag(server: &Server) -> u64 {
-    let status = server.shard.group().status();
+    let mut status = server.shard.group().status();
+    status.replicated.retain(|node, _| !server.gateway.cluster.view.is_distant(*node));
     let slowest = status
         .replicated
         .values()

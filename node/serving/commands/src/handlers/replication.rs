@@ -236,7 +236,8 @@ fn followers_with_last_write(server: &Server, session: &Session) -> i64 {
     if session.is_standalone() {
         return quorum_followers(server, Some(session)) as i64;
     }
-    let replicated = server.shard.group().status().replicated;
+    let mut replicated = server.shard.group().status().replicated;
+    replicated.retain(|node, _| !server.gateway.cluster.view.is_distant(*node));
     let index = session.writes.last_index().unwrap_or(LogIndex::FIRST);
     let has_write = |position: &LogPosition| position.index >= index;
     replicated.values().flatten().filter(|position| has_write(position)).count() as i64
@@ -273,7 +274,7 @@ fn role(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
         let followers: Vec<_> = status
             .replicated
             .iter()
-            .filter(|_| !is_standalone)
+            .filter(|(node, _)| !is_standalone && !cx.gateway.cluster.view.is_distant(**node))
             .filter_map(|(node, position)| Some((routes.client_address(*node, tls)?, position)))
             .collect();
         reply.array(3);

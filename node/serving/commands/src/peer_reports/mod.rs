@@ -47,7 +47,7 @@ pub(crate) struct PeerReports(RefCell<BTreeMap<NodeId, Rc<RefCell<Peer>>>>);
 impl PeerReports {
     /// Requests new reports at once. The returned future waits for them.
     pub(crate) fn refresh(&self, gateway: &Gateway) -> impl Future<Output = ()> + use<> {
-        let (mut peers, nodes) = (self.0.borrow_mut(), gateway.cluster.view.peer_ids());
+        let (mut peers, nodes) = (self.0.borrow_mut(), gateway.cluster.view.awaited_peers());
         peers.retain(|node, _| nodes.contains(node));
         let mut calls = Vec::new();
         for node in nodes {

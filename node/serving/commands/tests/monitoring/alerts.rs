@@ -105,6 +105,22 @@ const ALERTS: &[Alert] = &[
         description: "The follower lags by more than 30 seconds of writes and could not take over promptly. Its disk, CPU or network is too slow, or it is still catching up.",
     },
     Alert {
+        name: "QuorisStandbyDown",
+        severity: Warning,
+        expr: "quoris_standbys_up == 0",
+        for_duration: "2m",
+        summary: "No node of site {{ $labels.site }} responds to {{ $labels.instance }}, port {{ $labels.port }}",
+        description: "The shard has no current copy in that site. Check the link between the sites, and restart or add its nodes; cluster-cli doctor names them.",
+    },
+    Alert {
+        name: "QuorisStandbyLag",
+        severity: Warning,
+        expr: "quoris_standby_lag_seconds > 10 and quoris_standbys_up > 0",
+        for_duration: "5m",
+        summary: "Site {{ $labels.site }} is {{ $value | humanizeDuration }} behind",
+        description: "A promotion would lose the writes of that time. The link or the standbys are too slow for the write rate, or the site is still catching up.",
+    },
+    Alert {
         name: "QuorisFeedAlmostFull",
         severity: Warning,
         expr: "quoris_feed_stream_bytes > 0.8 * quoris_feed_stream_bytes_max",

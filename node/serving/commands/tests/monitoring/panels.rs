@@ -190,6 +190,12 @@ pub const ROWS: &[Row] = &[
             )
             .help("One entry holds a batch of writes from concurrent clients."),
             time_series(
+                "Standby sites: lag",
+                "s",
+                &[("max by (site) (quoris_standby_lag_seconds)", "{{site}}")],
+            )
+            .help("A promotion would lose the writes of this time."),
+            time_series(
                 "Feeds: stream usage",
                 "percentunit",
                 &[("max by (feed) (quoris_feed_stream_bytes / quoris_feed_stream_bytes_max)", "{{feed}}")],

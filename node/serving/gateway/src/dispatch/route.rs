@@ -98,11 +98,11 @@ impl Runner<'_> {
         {
             return Ok(());
         }
-        // A learner has only part of the data, and so has a node that is replaying its log.
+        // A joining node has only part of the data, and so has a node that is replaying its log.
         let has_full_data = || {
             matches!(
                 shard.replica_state(),
-                ReplicaState { has_valid_state: true, is_voter: true, is_loaded: true, .. }
+                ReplicaState { has_valid_state: true, is_established: true, is_loaded: true, .. }
             )
         };
         let may_read = self.session.options.readonly.get() && has_full_data();
@@ -153,7 +153,7 @@ impl Runner<'_> {
             return Err(self.wait(&LEADER));
         }
         match (replica.knows_leader, writes) {
-            (true, false) if !(replica.is_voter && replica.is_loaded) => {
+            (true, false) if !(replica.is_established && replica.is_loaded) => {
                 Err(Refusal::Reject(node_error::LOADING))
             }
             (true, false) => self.read_on_follower(),

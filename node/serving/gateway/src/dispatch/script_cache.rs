@@ -117,7 +117,7 @@ async fn flush_inlined_scripts(gateway: Rc<Gateway>) -> GatewaysFlushed {
     gateway.service.evaluated_scripts().inspect(|scripts| scripts.clear());
     let cluster = &gateway.cluster;
     let command = RemoteCommand::new(["script", "flush"].map(str::as_bytes), 1 << 10);
-    let mut peers = cluster.view.peer_ids();
+    let mut peers = cluster.view.awaited_peers();
     peers.retain(|node| cluster.monitor.health_of(*node).liveness == Liveness::Alive);
     let calls = peers.into_iter().map(|node| command.run(cluster, node));
     let _ = timeout(cluster.peers.timing().rpc_timeout(), join_all(calls)).await;

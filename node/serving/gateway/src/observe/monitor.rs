@@ -118,7 +118,7 @@ impl Instruments {
         cluster: Rc<Cluster>,
         session: Rc<Session>,
     ) -> impl Future<Output = ()> + use<> {
-        let nodes = cluster.view.peer_ids();
+        let nodes = cluster.view.awaited_peers();
         // The client is waiting for its reply. `relay` adds the nodes that take longer.
         let limit = cluster.peers.timing().rpc_timeout();
         let results = join_all(nodes.iter().map(|it| timeout(limit, open(&cluster, *it)))).await;

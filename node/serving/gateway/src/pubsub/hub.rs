@@ -105,7 +105,11 @@ impl Hub {
     pub fn hold_until_announced(&self, session: &Rc<Session>) {
         let sources = self.sources.borrow();
         for source in sources.values().map(|it| it.borrow()).filter(|it| it.has_stream()) {
-            self.holds.hold(session, &source.acks, self.sequence());
+            if source.is_distant {
+                source.acks.skip(self.sequence());
+            } else {
+                self.holds.hold(session, &source.acks, self.sequence());
+            }
         }
     }
 

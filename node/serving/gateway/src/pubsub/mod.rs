@@ -26,6 +26,9 @@
 //!
 //! Both waits time out, and the late node is not waited for again until it has caught up.
 //!
+//! Neither waits for a standby in another site. Such a node therefore sends all its messages to the
+//! other sites, whether or not it knows of a subscription there.
+//!
 //! A message is missed if a full queue drops it, or if its sender filters it out because it does not
 //! know a subscription yet. The sender reports both ([`gaps`]) ahead of any later message, and the
 //! receiver closes the affected subscribers. A node that stays cut off from a live peer gets no such
@@ -141,7 +144,7 @@ impl PubSub {
             self.peers.borrow().get(&id).is_some_and(|it| it.borrow().knows_interest())
                 && self.hub.sources.borrow().get(&id).is_some_and(|it| it.borrow().has_stream())
         };
-        let mut missing = view.peer_ids();
+        let mut missing = view.awaited_peers();
         missing.retain(|node| !is_connected(node.raft_id()));
         // A peer that joins later must not park commands: a `PUBLISH` could overtake a `SUBSCRIBE`.
         self.has_connected.set(missing.is_empty() && !membership.awaits_join());
@@ -189,13 +192,18 @@ impl PubSub {
         let mut receivers = 0;
         for (id, peer) in &*self.peers.borrow() {
             let peer = &mut *peer.borrow_mut();
-            let Some(count) = peer.receiver_count(kind, channel) else {
+            let Some(count) = peer.receiver_count(kind, channel).or(peer.takes_all.then_some(0))
+            else {
                 peer.record_filtered(*buckets);
                 continue;
             };
             receivers += count;
             let number = peer.push(queued.0.clone(), queued.1);
             let session = match origin {
+                Origin::Client(session) if peer.is_distant => {
+                    session.standalone().inspect(|_| peer.acks.skip(number));
+                    continue;
+                }
                 Origin::Client(session) => session,
                 Origin::Log(index) => {
                     if count > 0 {
@@ -258,6 +266,7 @@ impl PubSub {
         request_ack: impl FnOnce(u64) -> bool,
     ) {
         if let Some(peer) = self.peers.borrow().get(&node).map(|it| it.borrow())
+            && !peer.is_distant
             && request_ack(peer.log_index)
         {
             self.holds.hold(proxy, &peer.log_acks, peer.log_index);

@@ -32,6 +32,10 @@ pub(super) struct Peer {
     /// The latest log entry with a message for its subscribers, and its progress in such entries.
     pub(super) log_index: u64,
     pub(super) log_acks: Rc<Acks>,
+    /// It is a standby in another site, for which no client waits.
+    pub(super) is_distant: bool,
+    /// It confirms subscriptions before this node knows them, so no message may be filtered out.
+    pub(super) takes_all: bool,
     epoch: u64,
     queue: Queue,
     /// The messages that did not match its interest.
@@ -138,8 +142,19 @@ impl Peer {
     /// `filtered` describes the messages that were published before the node was known.
     pub(super) fn new(epoch: u64, queue_bytes_max: usize, filtered: Gaps) -> Self {
         let queue = Queue { bytes_max: queue_bytes_max, ..Queue::default() };
-        let (acks, log_acks, stream) = Default::default();
-        Peer { acks, log_index: 0, log_acks, epoch, queue, filtered, generation: 0, stream }
+        let (acks, log_acks, is_distant, takes_all, stream) = Default::default();
+        Peer {
+            acks,
+            log_index: 0,
+            log_acks,
+            is_distant,
+            takes_all,
+            epoch,
+            queue,
+            filtered,
+            generation: 0,
+            stream,
+        }
     }
 
     pub(super) fn knows_interest(&self) -> bool {

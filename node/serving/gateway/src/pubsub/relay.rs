@@ -92,7 +92,7 @@ async fn tick(pubsub: Rc<PubSub>) {
     }
 }
 
-/// Opens streams to new nodes and closes those to removed nodes.
+/// Opens streams to new nodes, closes those to removed nodes, and notes the sites of all.
 fn reconcile_peers(
     pubsub: &Rc<PubSub>,
     streams: &mut JoinSet<()>,
@@ -113,6 +113,14 @@ fn reconcile_peers(
             peers.insert(id, Rc::clone(&peer));
             streams.spawn_boxed(maintain_stream(Rc::clone(pubsub), id, peer))
         });
+    }
+    let view = &pubsub.cluster.view;
+    for (id, peer) in &*peers {
+        let peer = &mut *peer.borrow_mut();
+        (peer.is_distant, peer.takes_all) = (view.is_distant(*id), view.is_distant_for(*id));
+    }
+    for (id, source) in &*pubsub.hub.sources.borrow() {
+        source.borrow_mut().is_distant = view.is_distant(*id);
     }
 }
 

@@ -31,6 +31,8 @@ pub(super) enum Change {
 pub(super) struct Source {
     /// Its progress in this node's interest updates.
     pub(super) acks: Rc<Acks>,
+    /// It is a standby in another site, for which no client waits.
+    pub(super) is_distant: bool,
     epoch: Option<u64>,
     /// The number of the last message in `epoch` that was delivered or reported as dropped.
     delivered: u64,

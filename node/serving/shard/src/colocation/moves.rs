@@ -4,6 +4,9 @@
 //! keys on either shard meanwhile, so storing a batch twice is harmless, and a new leader just sends
 //! the keys that are left. Both entries name the version of the rules, and fail in any other.
 //!
+//! The receiver also waits for its standbys, so that a promotion does not find the keys on neither
+//! shard. The wait is limited, because the keys are blocked meanwhile.
+//!
 //! If a batch is refused for a reason that lasts, the sender has the change undone.
 
 use std::collections::BTreeMap;
@@ -14,7 +17,7 @@ use quoris_bus::MigrationChunkStream;
 use quoris_engine::keyspace::{SearchCursor, chunk_has_longer_element};
 use quoris_proto::migration::chunk_ack::Status;
 use quoris_proto::migration::{ChunkAck, MigrationChunk};
-use quoris_topology::{Change, ColocationReport, ShardId};
+use quoris_topology::{Change, ColocationReport, NodeId, ShardId};
 use quoris_types::colocation::{Colocation, Scope};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,6 +31,9 @@ const BATCH_BYTES: u64 = 1 << 20;
 /// How long a receiver waits for the sender's version of the rules, and for its time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// A receiver does not wait for a standby that lags by more than this.
+const STANDBY_LAG_MAX: Duration = Duration::from_secs(5);
 
 /// How long a sender waits after the receiver has refused a batch.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
@@ -200,7 +206,23 @@ impl ColocationSync<'_> {
             });
         }
         self.admission.eviction.record_growth(stored_bytes);
-        Ok(())
+        self.await_standbys().await.ok_or(StoreError::NotReady)
+    }
+
+    /// Waits until the standbys that keep up have the log. Returns `None` unless this node leads.
+    async fn await_standbys(&self) -> Option<()> {
+        let (standbys, index) = (&self.cluster.standbys, self.group.get().status().last_index?);
+        loop {
+            let (sites, topology) = (standbys.sites_without(index)?, self.cluster.view.topology());
+            let is_awaited = |(node, lag): (NodeId, Duration)| {
+                lag < STANDBY_LAG_MAX
+                    && topology.node(node).is_some_and(|it| sites.contains(&it.site))
+            };
+            if !standbys.lags().into_iter().any(is_awaited) {
+                return Some(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Keys that a client has seen expire on the sender must not reappear here.

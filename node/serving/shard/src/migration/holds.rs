@@ -49,7 +49,15 @@ impl SlotHolds {
     /// Whether this shard's log lets it serve `slot`, and no seal is in flight.
     #[inline]
     pub(crate) fn serves(&self, engine: &EngineCell, slot: Slot) -> bool {
-        engine.metadata().slots().serves(slot) && !self.sealing.borrow().contains(slot)
+        engine.metadata().slots().serves(slot)
+            && !self.sealing.borrow().contains(slot)
+            && !self.is_being_promoted()
+    }
+
+    /// A standby can have missed a whole migration, so it serves no slot until the promotion has
+    /// compared the logs of all shards.
+    fn is_being_promoted(&self) -> bool {
+        self.cluster.membership.is_recovery_pending() && self.cluster.view.is_standby()
     }
 
     /// Whether some slot is sealed, its seal is in flight, or its import has completed without the
@@ -74,7 +82,7 @@ impl SlotHolds {
         is_leader: bool,
         is_local: bool,
     ) -> bool {
-        if self.sealing.borrow().contains(slot) {
+        if self.sealing.borrow().contains(slot) || self.is_being_promoted() {
             return true;
         }
         let engine = engine.metadata();
@@ -89,7 +97,9 @@ impl SlotHolds {
                         .attempt(slot)
                         .is_some_and(|attempt| self.is_topology_behind(attempt.job))
             }
-            SlotState::Sealed | SlotState::Staged | SlotState::Dropped => is_local,
+            SlotState::Sealed | SlotState::Retained | SlotState::Staged | SlotState::Dropped => {
+                is_local
+            }
         }
     }
 

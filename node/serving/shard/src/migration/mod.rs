@@ -189,8 +189,8 @@ impl Migrations {
         let sides = |job: &Migration| {
             let source =
                 (job.from == own_shard && !job.source_settled).then_some((job.id, Side::Source));
-            let target =
-                (job.to == own_shard && !job.target_settled).then_some((job.id, Side::Target));
+            let has_work = !job.target_settled || job.awaits_standbys;
+            let target = (job.to == own_shard && has_work).then_some((job.id, Side::Target));
             source.into_iter().chain(target)
         };
         topology.migrations().iter().flat_map(sides).collect()
@@ -338,6 +338,7 @@ impl LeaderJobContext {
                 slots.attempt(slot).filter(|attempt| attempt.job == *self.id.as_bytes())?;
             local_state = match state {
                 SlotState::Sealed => LocalSlotState::Sealed(attempt.number as u32),
+                SlotState::Retained => LocalSlotState::Retained(attempt.number as u32),
                 SlotState::Staged => LocalSlotState::Staged(attempt.number as u32),
                 SlotState::Served | SlotState::Dropped => return None,
             };

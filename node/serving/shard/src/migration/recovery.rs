@@ -33,7 +33,7 @@ impl Migrations {
             let changed = engine.keyspace().slots().groups().map(|(state, attempt, slots)| {
                 let state = match state {
                     SlotState::Served => protocol::SlotState::Served,
-                    SlotState::Sealed => protocol::SlotState::Sealed,
+                    SlotState::Sealed | SlotState::Retained => protocol::SlotState::Sealed,
                     SlotState::Staged => protocol::SlotState::Staged,
                     SlotState::Dropped => protocol::SlotState::Dropped,
                 };
@@ -121,7 +121,7 @@ pub(super) fn transitions(
     for slot in slots.iter() {
         match (states.state(slot), states.attempt(slot)) {
             (SlotState::Served, _) => _ = served.insert(slot),
-            (SlotState::Sealed | SlotState::Staged, Some(attempt)) => {
+            (SlotState::Sealed | SlotState::Retained | SlotState::Staged, Some(attempt)) => {
                 let attempt = (JobId::new(attempt.job), attempt.number as u32);
                 in_transit.entry(attempt).or_default().insert(slot);
             }

@@ -138,11 +138,21 @@ impl SlotSender {
                 SourceAction::Unseal => {
                     ctx.end_seal(&job, SlotChange::Serve, local_state, &slots).await
                 }
-                SourceAction::Drop => {
+                SourceAction::Drop if matches!(local_state, LocalSlotState::Retained(_)) => {
+                    ctx.end_seal(&job, SlotChange::Drop, local_state, &slots).await;
+                }
+                action @ (SourceAction::Retain | SourceAction::Drop) => {
+                    let retains = action == SourceAction::Retain;
+                    let change = if retains { SlotChange::Retain } else { SlotChange::Drop };
                     ctx.wait_for_target(active.as_ref(), &mut signal).await;
                     self.holds.release_slots(&slots);
-                    ctx.end_seal(&job, SlotChange::Drop, local_state, &slots).await;
+                    ctx.end_seal(&job, change, local_state, &slots).await;
                     self.holds.clear_released(&slots);
+                    if retains {
+                        // The wait can be long, and the export would keep tracking the slots.
+                        active = None;
+                        ctx.end_export();
+                    }
                 }
                 SourceAction::Settle => {
                     ctx.access.cluster.migrations.settle_migration(job.id, Side::Source).await;
@@ -151,9 +161,7 @@ impl SlotSender {
                 SourceAction::Done => break,
             }
         }
-        if let Ok(mut engine) = ctx.access.engine.maintenance() {
-            engine.end_export(*ctx.id.as_bytes());
-        }
+        ctx.end_export();
     }
 
     /// Starts the next attempt. Returns `None` if another leader has started it, the job is decided
@@ -365,6 +373,12 @@ impl SlotSender {
 }
 
 impl LeaderJobContext {
+    fn end_export(&self) {
+        if let Ok(mut engine) = self.access.engine.maintenance() {
+            engine.end_export(*self.id.as_bytes());
+        }
+    }
+
     async fn end_seal(
         &self,
         job: &Migration,
@@ -372,9 +386,11 @@ impl LeaderJobContext {
         state: LocalSlotState,
         slots: &SlotSet,
     ) {
-        let LocalSlotState::Sealed(attempt) = state else { unreachable!("the slots are sealed") };
+        let (LocalSlotState::Sealed(attempt) | LocalSlotState::Retained(attempt)) = state else {
+            unreachable!("the slots are sealed or retained")
+        };
         let has_moved = job.phase == Phase::Moved;
-        assert_eq!(change == SlotChange::Drop, has_moved, "exactly the moved slots are dropped");
+        assert_eq!(change != SlotChange::Serve, has_moved, "exactly the moved slots are given up");
         if self.transition_slots(change, attempt, slots).await != ProposalOutcome::Applied {
             self.back_off().await;
         }

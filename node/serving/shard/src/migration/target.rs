@@ -13,13 +13,15 @@ use crate::proposals::ProposalOutcome;
 /// Performs the actions that the job record and the log call for, until the job is finished here.
 pub(super) async fn run(ctx: &LeaderJobContext, receiver: &SlotReceiver) {
     let mut signal = ctx.access.subscribe();
+    // An index at which the shard has served the slots.
+    let mut served_at = None;
     loop {
         signal.mark_seen();
         let Some(job) = ctx.job() else { return };
         let (local_state, slots) = ctx.local_slot_state(&job);
         let attempt = match local_state {
             LocalSlotState::Staged(attempt) | LocalSlotState::Sealed(attempt) => attempt,
-            LocalSlotState::None => 0,
+            LocalSlotState::None | LocalSlotState::Retained(_) => 0,
         };
         let transition = match job.target_action(local_state) {
             TargetAction::Receive if receiver.is_out_of_memory() => {
@@ -52,6 +54,16 @@ pub(super) async fn run(ctx: &LeaderJobContext, receiver: &SlotReceiver) {
             }
             TargetAction::Settle => {
                 ctx.access.cluster.migrations.settle_migration(ctx.id, Side::Target).await;
+                signal.wait().await;
+                continue;
+            }
+            TargetAction::Release => {
+                served_at = served_at.or_else(|| ctx.access.group.get().status().last_index);
+                let standbys = &ctx.access.cluster.standbys;
+                let lagging = served_at.and_then(|index| standbys.sites_without(index));
+                if lagging.is_some_and(|sites| sites.is_empty()) {
+                    ctx.propose_step(Step::Release).await;
+                }
                 signal.wait().await;
                 continue;
             }

@@ -49,7 +49,7 @@ impl<F: Frontend> Leadership for Service<F> {
         ReplicaState {
             is_elected: self.group.is_leader(),
             knows_leader: group.as_ref().is_some_and(|group| group.leader().is_some()),
-            is_voter: group.as_ref().is_some_and(|group| group.is_voter()),
+            is_established: self.shard.cluster().groups.is_established(),
             has_valid_state: engine.has_valid_state(),
             has_diverged: engine.has_diverged(),
             is_installing_snapshot: engine.is_installing_snapshot(),

@@ -17,7 +17,7 @@ use quoris_proto::migration::{FeedReply, MigrationHeader, feed_request};
 use quoris_search::Definition;
 use quoris_storage::SnapshotFile;
 use quoris_topology::IndexRecord;
-use quoris_topology::recovery::protocol::{SlotAction, SlotReport};
+use quoris_topology::recovery::protocol::{AppliedState, SlotAction, SlotReport};
 use quoris_topology::survey::Survey;
 use quoris_types::colocation::Scope;
 use tokio::time::Instant;
@@ -77,6 +77,12 @@ impl Shard {
 
     pub fn now_ms(&self) -> u64 {
         self.clock.now_ms()
+    }
+
+    /// How far this replica has advanced. The time is 0 while a script is running.
+    pub fn applied_state(&self) -> AppliedState {
+        let time_ms = self.engine.try_borrow().map_or(0, |engine| engine.last_stamp().now_ms);
+        AppliedState { time_ms, colocation: self.engine.metadata().colocation().clone() }
     }
 
     pub fn clock_skew(&self) -> Option<ClockSkew> {
@@ -188,7 +194,8 @@ impl Shard {
     pub async fn dump_file(&self) -> io::Result<SnapshotFile> {
         let snapshot = self.snapshot_file().await?;
         let states = snapshot.preamble()?.slot_states;
-        if !states.lines().any(|line| line.starts_with(SlotState::Staged.name())) {
+        let hidden = [SlotState::Staged, SlotState::Retained].map(SlotState::name);
+        if !states.lines().any(|line| hidden.iter().any(|name| line.starts_with(name))) {
             return Ok(snapshot);
         }
         while self.is_loaded() && self.engine.has_valid_state() && !self.is_recovering() {

@@ -75,7 +75,7 @@ impl View<'_> {
             slots_ok,
             slots_suspected,
             slots_failed,
-            nodes: self.topology.nodes().len() as u64,
+            nodes: self.topology.nodes().filter(|node| self.is_listed(node)).count() as u64,
             serving_shards: serving.len() as u64,
             epoch: self.topology.epoch(),
         }

@@ -97,10 +97,15 @@ impl<'a> View<'a> {
         shard.and_then(|shard| self.master_of(shard)).is_some_and(|master| master.id == node.id)
     }
 
-    /// Iterates over the members other than the master, in join order.
+    /// Distant standbys are not listed, because clients would read from another region.
+    fn is_listed(&self, node: &Node) -> bool {
+        !self.topology.is_distant(node, self.myself) || self.is_master(node)
+    }
+
+    /// Iterates over the listed nodes other than the master, in join order.
     fn replicas_of(&self, shard: &'a Shard) -> impl Iterator<Item = &'a Node> {
+        let nodes = shard.replicas().filter_map(|replica| self.topology.node(replica));
         let master = self.master_of(shard).map(|master| master.id);
-        let others = shard.members.iter().filter(move |member| Some(**member) != master);
-        others.filter_map(|member| self.topology.node(*member))
+        nodes.filter(move |node| Some(node.id) != master && self.is_listed(node))
     }
 }

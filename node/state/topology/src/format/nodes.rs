@@ -39,7 +39,7 @@ impl View<'_> {
             slots.entry(shard.id).or_default().push(range);
         }
         let mut text = String::new();
-        for node in self.topology.nodes() {
+        for node in self.topology.nodes().filter(|node| self.is_listed(node)) {
             let owned = if self.is_master(node) { slots.get(&node.shard) } else { None };
             self.write_line(&mut text, node, owned.map_or(&[], Vec::as_slice));
             text.push('\n');

@@ -2,7 +2,8 @@
 //!
 //! In the protocol a shard is the map `{slots: [start, end, start, end…],
 //! nodes: [node…], id: id}` (the id as in Valkey 9.1, last) and a node is the map
-//! that [`View::shard_node`] lists.
+//! that [`View::shard_node`] lists. If the shard has standbys in other sites, they follow as
+//! `distant-nodes`.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -21,6 +22,8 @@ pub struct ShardEntry {
     /// The members, master first.
     pub nodes: Vec<ShardNode>,
     pub id: ShardId,
+    /// The standbys that clients of this node should not use.
+    pub distant_nodes: Vec<ShardNode>,
 }
 
 /// The fields of one node's map. Disabled ports are omitted.
@@ -34,10 +37,13 @@ impl<'a> View<'a> {
             let owned = ranges.iter().filter(|(_, owner)| owner.id == shard.id);
             let master = self.master_of(shard).map(|node| self.shard_node(node, "master"));
             let replicas = self.replicas_of(shard).map(|node| self.shard_node(node, "replica"));
+            let standbys = shard.standbys.iter().filter_map(|node| self.topology.node(*node));
+            let distant = standbys.filter(|node| !self.is_listed(node));
             ShardEntry {
                 slots: owned.map(|(range, _)| *range).collect(),
                 nodes: master.into_iter().chain(replicas).collect(),
                 id: shard.id,
+                distant_nodes: distant.map(|node| self.shard_node(node, "replica")).collect(),
             }
         });
         entries.collect()
@@ -64,6 +70,8 @@ impl<'a> View<'a> {
         fields.push(("replication-offset", Field::Integer(health.offset)));
         fields.push(("health", text(state)));
         fields.extend(node.zone.as_deref().map(|zone| ("availability-zone", text(zone))));
+        fields.extend((!node.site.is_initial()).then(|| ("site", text(node.site.as_str()))));
+        fields.extend(self.topology.is_standby(node.id).then(|| ("standby", text("yes"))));
         fields
     }
 }

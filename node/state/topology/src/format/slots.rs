@@ -34,7 +34,7 @@ pub struct SlotsNode<'a> {
 
 impl<'a> View<'a> {
     /// Returns the entries of `CLUSTER SLOTS` in slot order. As in Redis, replicas that have failed
-    /// or have no data yet are omitted.
+    /// or have no data yet are omitted. So are those of other sites.
     pub fn slots(&self) -> Vec<SlotsEntry<'a>> {
         let entries = self.topology.slot_ranges().filter_map(|(range, shard)| {
             let master = self.master_of(shard)?;
@@ -47,7 +47,8 @@ impl<'a> View<'a> {
 
     fn can_serve(&self, replica: &Node) -> bool {
         let health = self.health_of(replica);
-        health.liveness != Liveness::Failed && health.offset != 0
+        let is_local = self.topology.node(self.myself).is_none_or(|it| it.site == replica.site);
+        is_local && health.liveness != Liveness::Failed && health.offset != 0
     }
 
     fn slots_node(&self, node: &'a Node) -> SlotsNode<'a> {

@@ -46,7 +46,7 @@ impl Plan {
         let to_planned = |shard: &Shard| PlannedShard {
             id: shard.id,
             slots: topology.slots_of(shard.id),
-            members: shard.members.clone(),
+            members: shard.replicas().collect(),
         };
         let hash_seed = hex::encode(hash_seed);
         Some(Self {

@@ -40,6 +40,7 @@ pub use voters::{choose_voters, revise_voters};
 
 use crate::id::{ClusterId, NodeId, ShardId};
 use crate::node::Node;
+use crate::site::Site;
 use crate::slot_map::SlotMap;
 
 /// A shard has at most this many members.
@@ -81,7 +82,7 @@ pub struct Plan {
 pub struct PlannedShard {
     pub id: ShardId,
     pub slots: Vec<SlotRange>,
-    /// The members, starting with the intended first leader.
+    /// Its nodes in all sites, starting with the intended first leader.
     pub members: Vec<NodeId>,
 }
 
@@ -139,6 +140,12 @@ impl Plan {
         self.nodes.iter().find(|node| node.id == id)
     }
 
+    /// The site of the topology voters.
+    pub fn primary_site(&self) -> Site {
+        let voter = self.topology_voters.first().and_then(|voter| self.node(*voter));
+        voter.map(|voter| voter.site.clone()).unwrap_or_default()
+    }
+
     /// Checks that every node is in exactly one shard, every slot is assigned once, IDs and
     /// addresses are unique, and all voters are nodes of the plan. Returns warnings for the
     /// operator.
@@ -194,15 +201,15 @@ impl Plan {
             }
             _ => {}
         }
-        let shard_by_node: BTreeMap<NodeId, ShardId> =
-            self.nodes.iter().map(|node| (node.id, node.shard)).collect();
+        let nodes = self.nodes.iter().map(|node| (node.id, node)).collect();
+        let primary_site = self.primary_site();
         let mut shards = BTreeSet::new();
         let mut seen_members = BTreeSet::new();
         for shard in &self.shards {
             if !shards.insert(shard.id) {
                 return Err(PlanError::DuplicateShard(shard.id));
             }
-            check_shard_members(shard, &shard_by_node, &mut seen_members)?;
+            check_shard_members(shard, &nodes, &primary_site, &mut seen_members)?;
         }
         match self.nodes.iter().find(|node| !seen_members.contains(&node.id)) {
             Some(node) => Err(PlanError::NodeWithoutShard(node.id)),
@@ -231,7 +238,8 @@ impl Plan {
     }
 
     fn check_voters(&self) -> Result<(), PlanError> {
-        check_voters(&self.topology_voters, |node| self.node(node).is_some())?;
+        let site = self.primary_site();
+        check_voters(&self.topology_voters, |id| self.node(id).is_some_and(|it| it.site == site))?;
         let first = self.nodes[0].id;
         if self.invitee.is_none() && !self.topology_voters.contains(&first) {
             return Err(PlanError::FirstNodeMustVote(first));
@@ -267,23 +275,24 @@ impl Plan {
     }
 }
 
-/// Validates one shard's members. `shard_by_node` holds the shard that each node names.
-/// `seen_members` accumulates across shards.
+/// Validates one shard's members. `seen_members` accumulates across shards.
 fn check_shard_members(
     planned: &PlannedShard,
-    shard_by_node: &BTreeMap<NodeId, ShardId>,
+    nodes: &BTreeMap<NodeId, &Node>,
+    primary_site: &Site,
     seen_members: &mut BTreeSet<NodeId>,
 ) -> Result<(), PlanError> {
     let shard = planned.id;
-    match planned.members.len() {
+    let is_primary = |id: &&NodeId| nodes.get(id).is_none_or(|node| node.site == *primary_site);
+    match planned.members.iter().filter(is_primary).count() {
         0 => return Err(PlanError::EmptyShard(shard)),
         1..=SHARD_MEMBERS_MAX => {}
         members => return Err(PlanError::TooManyMembers { shard, members }),
     }
     for &node in &planned.members {
-        match shard_by_node.get(&node) {
+        match nodes.get(&node) {
             None => return Err(PlanError::UnknownMember { shard, node }),
-            Some(node_shard) if *node_shard != shard => {
+            Some(record) if record.shard != shard => {
                 return Err(PlanError::MemberOfOtherShard { shard, node });
             }
             Some(_) if !seen_members.insert(node) => {

@@ -14,6 +14,7 @@ use quoris_types::{SLOT_COUNT, SlotRange};
 use crate::id::{ClusterId, NodeId, ShardId};
 use crate::node::{Address, Node};
 use crate::plan::{Plan, PlanError, PlannedShard, SHARD_MEMBERS_MAX, Secret, choose_voters};
+use crate::site::Site;
 
 /// Parameters of [`Plan::new`].
 pub struct PlanOptions<'a> {
@@ -92,7 +93,7 @@ impl Plan {
 impl Node {
     pub fn new(id: NodeId, shard: ShardId, address: Address) -> Self {
         let Address { host, hostname, port, bus_port, tls_port, zone } = address;
-        Self { id, host, hostname, port, bus_port, tls_port, zone, shard }
+        Self { id, host, hostname, port, bus_port, tls_port, zone, shard, site: Site::default() }
     }
 }
 

@@ -4,6 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quoris_types::colocation::Colocation;
 use quoris_types::{LogIndex, SlotRange, Term};
 use serde::{Deserialize, Serialize};
 
@@ -99,6 +100,16 @@ pub struct NodeStatus {
     pub topology_log: LogStatus,
     /// The command at which the node has stopped in safe mode.
     pub poison: Option<PoisonCommand>,
+    #[serde(default)]
+    pub applied: AppliedState,
+}
+
+/// How far a node's copy of its shard has advanced.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppliedState {
+    /// The Unix time in milliseconds of the last write that the node has; 0 if there is none.
+    pub time_ms: u64,
+    pub colocation: Colocation,
 }
 
 impl NodeStatus {
@@ -152,6 +163,7 @@ pub struct ChangedSlots {
 #[serde(rename_all = "snake_case")]
 pub enum SlotState {
     Served,
+    /// Also if the keys are retained, which leaves them as they were sealed.
     Sealed,
     Staged,
     Dropped,

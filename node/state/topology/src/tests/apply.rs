@@ -25,19 +25,19 @@ fn spec(number: u8, slots: &[SlotRange], from: u8, to: u8) -> MigrationSpec {
     MigrationSpec { id: job(number), slots: slots.to_vec(), from: shard(from), to: shard(to) }
 }
 
-fn start_migration(number: u8, slots: &[SlotRange], from: u8, to: u8) -> Change {
+pub(super) fn start_migration(number: u8, slots: &[SlotRange], from: u8, to: u8) -> Change {
     Change::StartMigrations { specs: vec![spec(number, slots, from, to)], at_ms: 1 }
 }
 
-fn advance_migration(number: u8, step: Step) -> Change {
+pub(super) fn advance_migration(number: u8, step: Step) -> Change {
     Change::AdvanceMigration { id: job(number), step, at_ms: 2 }
 }
 
-fn begin_step(attempt: u32) -> Step {
+pub(super) fn begin_step(attempt: u32) -> Step {
     Step::Begin { attempt, leader_token: 7, reason: String::new() }
 }
 
-fn move_step(attempt: u32) -> Step {
+pub(super) fn move_step(attempt: u32) -> Step {
     Step::Move { attempt, keys: 3, bytes: 4 }
 }
 
@@ -46,11 +46,11 @@ fn cancel_step() -> Step {
 }
 
 /// Reports that one side of migration `number` has cleaned up.
-fn settle(number: u8, side: Side) -> Change {
+pub(super) fn settle(number: u8, side: Side) -> Change {
     Change::SettleMigration { id: job(number), side }
 }
 
-fn set_leader(number: u8, leader: u8, term: u64) -> Change {
+pub(super) fn set_leader(number: u8, leader: u8, term: u64) -> Change {
     Change::SetLeader { shard: shard(number), node: node(leader), term: Term(term) }
 }
 
@@ -349,7 +349,7 @@ fn recovery_rejects_a_lost_node_with_the_raft_id_of_a_member() {
     let mut mistyped = *node(1).as_bytes();
     mistyped[19] = 1;
     let fence = Fence { generation: 1, lost: [crate::NodeId::new(mistyped)].into() };
-    let completion = Completion { fence, epoch: Epoch(3), owners: Vec::new() };
+    let completion = Completion { fence, epoch: Epoch(3), owners: Vec::new(), promoted_site: None };
     let outcome = nine_node_topology().apply(Change::Recover { completion, at_ms: 1 });
     assert!(matches!(outcome, ChangeOutcome::Rejected(_)), "{outcome:?}");
 }
@@ -502,23 +502,26 @@ fn user_size_and_tombstones_are_bounded() {
 /// Generates changes over a small set of IDs, so that many of them are valid.
 pub(super) fn any_change() -> impl Strategy<Value = Change> {
     let shards = || (1_u8..=5).prop_map(shard);
-    let nodes = || (1_u8..=11).prop_map(node);
+    let nodes = || (1_u8..=14).prop_map(node);
     let jobs = || (1_u8..=4).prop_map(job);
     let slots = || {
         let range = (0_u16..16, 0_u16..16, prop::sample::select(&[0_u16, 5455, 16300][..]))
             .prop_map(|(a, b, base)| range(base + a.min(b), base + a.max(b)));
         prop::collection::vec(range, 0..3)
     };
-    let steps = (0_u8..5, 0_u32..3).prop_map(|(kind, attempt)| match kind {
+    let steps = (0_u8..6, 0_u32..3).prop_map(|(kind, attempt)| match kind {
         0 => begin_step(attempt),
         1 => move_step(attempt),
         2 => cancel_step(),
         3 => Step::Pause,
+        4 => Step::Release,
         _ => Step::Resume,
     });
     let sides = prop::sample::select(&[Side::Source, Side::Target][..]);
     let addresses = || (0_u16..3).prop_map(|number| address("10.0.0.2", 8000 + number));
+    let regions = || "main|dr".prop_map(|name| name.parse().expect("the name is valid"));
     prop_oneof![
+        regions().prop_map(Change::SwitchSite),
         Just(Change::form(&nine_node_plan())),
         (nodes(), addresses()).prop_map(|(node, address)| Change::SetAddress { node, address }),
         (shards(), nodes(), 0_u64..6).prop_map(|(shard, node, term)| Change::SetLeader {
@@ -526,8 +529,9 @@ pub(super) fn any_change() -> impl Strategy<Value = Change> {
             node,
             term: Term(term)
         }),
-        (nodes(), shards(), addresses())
-            .prop_map(|(node, shard, address)| Change::AddNode(Node::new(node, shard, address))),
+        (nodes(), shards(), addresses(), regions()).prop_map(|(node, shard, address, site)| {
+            Change::AddNode(Node { site, ..Node::new(node, shard, address) })
+        }),
         (nodes(), prop::collection::vec(nodes(), 0..2))
             .prop_map(|(node, remaining)| Change::RemoveNode { node, remaining }),
         (nodes(), shards(), addresses())

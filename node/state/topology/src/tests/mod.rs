@@ -7,6 +7,7 @@ mod leader_balance;
 mod plan;
 mod planner;
 mod routing;
+mod site;
 mod version;
 
 use alloc::format;

@@ -14,8 +14,8 @@ use quoris_engine::{Args, CommandError, Result, error, options};
 use quoris_gateway::{Outcome, host_and_port};
 use quoris_interop::Target;
 use quoris_resp::{Reply, Writer};
-use quoris_topology::{Address, Departure, NodeId, Plan, PlanKey, ShardId};
-use quoris_types::version::check_oldest;
+use quoris_topology::{Address, Departure, NodeId, Plan, PlanKey, ShardId, Site};
+use quoris_types::version::{SITES, check_oldest};
 use tokio::time::{Instant, sleep};
 
 use super::form::join;
@@ -44,6 +44,11 @@ const REMOVAL_INCOMPLETE: CommandError = CommandError::fixed(
     "TRYAGAIN the cluster has not finished removing this node, or is not responding; if the \
      cluster secret was rotated, stop this node and empty its data directory",
 );
+const SITES_NEED_UPGRADE: CommandError =
+    CommandError::fixed("ERR a standby site needs `cluster-cli upgrade finalize` first");
+const SITES_NEED_PERSISTENCE: CommandError = CommandError::fixed(
+    "ERR a standby site needs persistence aof; copy a cluster without it with `cluster-cli export`",
+);
 const INVALID_KEY: CommandError =
     CommandError::fixed("ERR Invalid key: expected the reply of CLUSTER PLANKEY");
 const NOT_EMPTY: CommandError =
@@ -54,7 +59,7 @@ const ALREADY_IN_CLUSTER: CommandError = CommandError::fixed(
 );
 
 /// `CLUSTER INVITE node-id host port bus-port [SHARD shard-id | NEWSHARD] [TLSPORT tls-port] [ZONE
-/// zone] [VERSION supported-version] [KEY public-key]`
+/// zone] [SITE site] [VERSION supported-version] [KEY public-key]`
 pub(super) const INVITE: NodeCommand = NodeCommand::new(
     Scope::Refused,
     extension_spec("invite", "Records a new node and returns the plan with which it joins.")
@@ -68,6 +73,7 @@ pub(super) const INVITE: NodeCommand = NodeCommand::new(
                 .optional(),
             integer("tls-port").after("TLSPORT").optional(),
             string("zone").after("ZONE").optional(),
+            string("site").after("SITE").optional(),
             integer("supported-version").after("VERSION").optional(),
             string("public-key").after("KEY").optional(),
         ])
@@ -163,6 +169,7 @@ fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resul
             ("ip", node.host.clone()),
             ("port", node.client_port(cx.session.endpoint.is_encrypted).to_string()),
             ("shard", node.shard.to_string()),
+            ("site", node.site.to_string()),
             ("shard-position", shard_position.to_string()),
             ("successor", successor.map(|id| id.to_string()).unwrap_or_default()),
             (
@@ -184,6 +191,7 @@ struct InviteRequest {
     id: NodeId,
     address: Address,
     shard_choice: Option<ShardChoice>,
+    site: Option<Site>,
     /// The newest cluster version that the node supports.
     supported_version: Option<u64>,
     /// The public key with which to encrypt the plan.
@@ -192,12 +200,20 @@ struct InviteRequest {
 
 fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = require_cluster(cx)?;
-    let InviteRequest { id, address, shard_choice, supported_version, key } =
+    let InviteRequest { id, address, shard_choice, site, supported_version, key } =
         parse_invite(&args, cx.server)?;
     // The node would refuse its invitation, but remain in the topology.
     let version = u64::from(cluster.versions.active());
     if supported_version.is_some_and(|supported| supported < version) {
         return Err(failure(format!("the new node must be upgraded to cluster version {version}")));
+    }
+    if site.as_ref().is_some_and(|site| site != cluster.view.topology().primary_site()) {
+        if cluster.versions.active() < SITES {
+            return Err(SITES_NEED_UPGRADE);
+        }
+        if cx.server.shard.try_group().is_some_and(|group| group.is_in_memory()) {
+            return Err(SITES_NEED_PERSISTENCE);
+        }
     }
     if key.as_deref().is_some_and(|key| !PlanKey::is_public_key(key)) {
         return Err(INVALID_KEY);
@@ -205,7 +221,7 @@ fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
     cx.defer(async move |cx| {
         let local_ip = cx.session.endpoint.local.ip().to_canonical().to_string();
         let seed = cx.server.identity.hash_seed;
-        let placement = shard_choice.unwrap_or(ShardChoice::Smallest);
+        let placement = (shard_choice.unwrap_or(ShardChoice::Smallest), site);
         let plan =
             cluster.invite((id, address), placement, local_ip, seed).await.map_err(failure)?;
         let text = match key {
@@ -227,7 +243,7 @@ fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
     let id = text(2).parse().map_err(|error| failure(format!("Invalid node: {error}")))?;
     let mut address =
         Address { host: text(3), port: port(4)?, bus_port: port(5)?, ..Address::default() };
-    let (mut shard_choice, mut supported_version, mut key) = (None, None, None);
+    let (mut shard_choice, mut site, mut supported_version, mut key) = (None, None, None, None);
     let mut parser = args.options(6);
     while let Some(option) = parser.next_keyword() {
         match &*option {
@@ -244,6 +260,9 @@ fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
                 address.tls_port = port(parser.values(1)?.start)?
             }
             b"zone" if address.zone.is_none() => address.zone = Some(text(parser.values(1)?.start)),
+            b"site" if site.is_none() => {
+                site = Some(text(parser.values(1)?.start).parse().map_err(failure)?);
+            }
             b"version" if supported_version.is_none() => {
                 let value = &args[parser.values(1)?.start];
                 supported_version = Some(options::bounded(value, 0_u64.., error::OUT_OF_RANGE)?);
@@ -253,7 +272,7 @@ fn parse_invite(args: &Args<'_>, server: &Server) -> Result<InviteRequest> {
         }
     }
     address.check().map_err(failure)?;
-    Ok(InviteRequest { id, address, shard_choice, supported_version, key })
+    Ok(InviteRequest { id, address, shard_choice, site, supported_version, key })
 }
 
 fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {

@@ -19,6 +19,7 @@ mod migrate;
 mod migrations;
 mod recover;
 mod secret;
+mod site;
 mod slot_stats;
 mod time;
 mod unsupported;
@@ -82,6 +83,7 @@ const CLUSTER: NodeCommand = NodeCommand::container(
         membership::SUCCESSOR,
         membership::DEPARTURES,
         recover::RECOVER,
+        site::SITE,
         time::RESETTIME,
         unsupported::ADDSLOTS,
         unsupported::ADDSLOTSRANGE,
@@ -200,7 +202,7 @@ const HELP_LINES: &[&str] = &[
     "INFO",
     "    Return information about the cluster.",
     "INVITE <node-id> <host> <port> <bus-port> [SHARD <shard-id>|NEWSHARD] [ZONE <zone>]",
-    "       [VERSION <supported-version>] [KEY <key>]",
+    "       [SITE <site>] [VERSION <supported-version>] [KEY <key>]",
     "    Record a new node, and return the plan for its CLUSTER FORM, sealed with the",
     "    key from its PLANKEY. Sent by cluster-cli add-node.",
     "KEYSLOT <key>",
@@ -239,6 +241,9 @@ const HELP_LINES: &[&str] = &[
     "    RETIRE forgets all lower versions. Sent by cluster-cli rotate-secret.",
     "SHARDS",
     "    Return the shards with their slots and nodes.",
+    "SITE SWITCH <site> | RELEASE",
+    "    Make <site> the primary site, or delete the migrated keys that are retained for",
+    "    the standby sites. Sent by cluster-cli site.",
     "SLOT-STATS SLOTSRANGE <start-slot> <end-slot> |",
     "    ORDERBY <metric> [LIMIT <limit>] [ASC|DESC]",
     "    Return key counts and usage statistics for the slots of this node's shard.",

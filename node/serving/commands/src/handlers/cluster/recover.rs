@@ -12,7 +12,9 @@ use quoris_engine::{Args, CommandError, Result, SlotSet};
 use quoris_gateway::Outcome;
 use quoris_gateway::session::Session;
 use quoris_resp::Writer;
-use quoris_topology::recovery::protocol::{Envelope, GroupKind, Request, SlotAction, Step};
+use quoris_topology::recovery::protocol::{
+    Envelope, GroupKind, NodeStatus, Request, SlotAction, Step,
+};
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -59,8 +61,17 @@ async fn handle_request(server: &Server, session: &Session, request: Request) ->
         return Err(failure(RecoveryError::Starting));
     }
     let local_host = session.endpoint.local.ip().to_canonical().to_string();
+    let status = async || {
+        let status = cluster.recovery_status(local_host.clone()).await;
+        let mut applied = server.shard.applied_state();
+        // A promotion commits the whole log, of which a restarted standby has applied nothing.
+        if let Some(group) = cluster.groups.shard_group().filter(|_| cluster.view.is_standby()) {
+            applied.time_ms = applied.time_ms.max(group.last_batch_time_ms().await.unwrap_or(0));
+        }
+        encode(status.map(|status| NodeStatus { applied, ..status }))
+    };
     match request {
-        Request::Status => encode(cluster.recovery_status(local_host).await),
+        Request::Status => status().await,
         _ if cluster.membership.is_removed() || cluster.membership.awaits_join() => {
             server.gateway.check_membership().map(|()| Vec::new())
         }
@@ -72,7 +83,7 @@ async fn handle_request(server: &Server, session: &Session, request: Request) ->
         }
         Request::Prepare { fence, run } => {
             cluster.prepare_recovery(&fence, run).await.map_err(failure)?;
-            encode(cluster.recovery_status(local_host).await)
+            status().await
         }
         Request::Skip(command) => encode(cluster.skip_command(command).await),
         Request::InGeneration { generation, .. }

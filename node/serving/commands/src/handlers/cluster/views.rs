@@ -148,7 +148,7 @@ fn shards(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
 }
 
 fn write_shard(entry: &ShardEntry, reply: &mut Writer<'_>) {
-    reply.map(3);
+    reply.map(3 + usize::from(!entry.distant_nodes.is_empty()));
     reply.bulk(b"slots");
     reply.array(entry.slots.len() * 2);
     for range in &entry.slots {
@@ -162,6 +162,11 @@ fn write_shard(entry: &ShardEntry, reply: &mut Writer<'_>) {
     }
     reply.bulk(b"id");
     reply.bulk(entry.id.to_string().as_bytes());
+    if !entry.distant_nodes.is_empty() {
+        reply.bulk(b"distant-nodes");
+        reply.array(entry.distant_nodes.len());
+        entry.distant_nodes.iter().for_each(|node| write_fields(node, reply));
+    }
 }
 
 pub(super) fn write_fields(fields: &[(&'static str, Field)], reply: &mut Writer<'_>) {

@@ -150,7 +150,7 @@ fn render_cluster(cx: &NodeCx<'_>, sections: &[&Section]) -> String {
         value(&local).inspect(|value| out.field(name, value));
     }
     let mut reports = cx.server.peer_reports.recent();
-    let missing_count = view.peer_ids().len().saturating_sub(reports.len());
+    let missing_count = view.awaited_peers().len().saturating_sub(reports.len());
     reports
         .insert(0, Report::new(host_of(&cx.gateway.cluster, view.local_id()), out.finish()).into());
     merge::render(sections, &reports, missing_count)

@@ -55,6 +55,11 @@ fields! { FIELDS:
     "quoris_stream_offset" => |cx| {
         cx.server.shard.replication_stream(|stream| stream.end_offset).unwrap_or(0)
     },
+    "quoris_site" => |cx| {
+        let view = &cx.gateway.cluster.view;
+        view.topology().node(view.local_id()).map(|node| node.site.to_string())
+    },
+    "quoris_standby" => |cx| cx.gateway.cluster.view.is_standby(),
     "quoris_draining" => |cx| cx.gateway.cluster.drain.is_drained(),
     "quoris_resumed_seconds_ago" => |cx| {
         let resumed_at = cx.server.shard.try_group().and_then(|group| group.resumed_at());
@@ -118,7 +123,9 @@ fn master_address(cx: &InfoContext<'_>) -> Option<(String, u16)> {
 /// Returns the address and replicated index of each follower whose address is known.
 fn known_followers<'a>(cx: &'a InfoContext<'_>) -> impl Iterator<Item = (String, u16, u64)> + 'a {
     let routes = cx.gateway.routing.routes();
-    let replicated = cx.status.replicated.iter().filter(|_| cx.is_leader);
+    let view = &cx.gateway.cluster.view;
+    let replicated = cx.status.replicated.iter();
+    let replicated = replicated.filter(|(node, _)| cx.is_leader && !view.is_distant(**node));
     replicated.filter_map(move |(node, position)| {
         let (host, port) = routes.client_address(*node, false)?;
         Some((host, port, index(*position)))

@@ -102,6 +102,7 @@ mod tests {
             status,
             priority: *priority,
             is_reachable: true,
+            is_standby: false,
         };
         nodes.iter().enumerate().map(instance).collect()
     }

@@ -18,11 +18,12 @@ pub(super) struct Instance {
     pub(super) priority: u32,
     /// It has answered this node's last ping.
     pub(super) is_reachable: bool,
+    pub(super) is_standby: bool,
 }
 
-/// Returns the members whose status is known, including this node.
+/// Returns the nodes whose status is known, including this one, but no standby of another site.
 pub(super) fn instances(gateway: &Gateway) -> Vec<Instance> {
-    let cluster = &gateway.cluster;
+    let (cluster, topology) = (&gateway.cluster, gateway.cluster.view.topology());
     let prefers_hostname = cluster.view.options().preferred_endpoint == EndpointType::Hostname;
     let to_instance = |node: &quoris_topology::Node| {
         let is_local = node.id == cluster.view.local_id();
@@ -35,9 +36,11 @@ pub(super) fn instances(gateway: &Gateway) -> Vec<Instance> {
             host: node.hostname.as_ref().filter(|_| prefers_hostname).unwrap_or(&node.host).clone(),
             is_reachable: is_local
                 || cluster.monitor.health_of(node.id).liveness == Liveness::Alive,
+            is_standby: topology.is_standby(node.id),
         })
     };
-    cluster.view.topology().nodes().filter_map(to_instance).collect()
+    let nodes = topology.nodes().filter(|node| !topology.is_distant(node, cluster.view.local_id()));
+    nodes.filter_map(to_instance).collect()
 }
 
 impl Instance {
@@ -51,7 +54,7 @@ impl Instance {
     }
 
     pub(super) fn may_be_master(&self) -> bool {
-        self.is_ready() && self.status.standalone != PortPair::default()
+        self.is_ready() && !self.is_standby && self.status.standalone != PortPair::default()
     }
 
     /// Returns the address at which `client` reaches `ports` of this node.

@@ -15,7 +15,7 @@ use crate::apply::transactions::{self, TransactionTable};
 use crate::command::feeds::{self, FeedTable};
 use crate::command::propagation::ReplicationStream;
 use crate::command::scripting::Scripting;
-use crate::keyspace::migration::{SlotState, SlotStates};
+use crate::keyspace::migration::SlotStates;
 use crate::keyspace::rdb::{
     EntryMetadata, Format, Input, PartialValue, RdbError, Record, crc64, load_entry,
 };
@@ -341,7 +341,7 @@ impl Loader {
             let slot = metadata.placement.colocation().slot_of(db, key);
             // The value of a slot that was being migrated can be incomplete.
             if let Some(reply) = boxed.0.limit_error()
-                && !metadata.slots.slots_in_state(SlotState::Staged).contains(slot)
+                && !metadata.slots.hidden().contains(slot)
             {
                 return Err(RdbError::Limit(reply));
             }

@@ -6,7 +6,7 @@ use quoris_resp::encode_command;
 
 use super::error::{FailedKey, FileError};
 use super::{COLOCATION, SLOTS, Skipped};
-use crate::keyspace::migration::{SlotSet, SlotState, SlotStates};
+use crate::keyspace::migration::{SlotSet, SlotStates};
 use crate::keyspace::rdb::{
     Format, Input, RdbError, Record, append_footer, crc64, dump, is_new_in_version_4, load_value,
 };
@@ -207,7 +207,7 @@ impl RdbToCommands {
             Record::Auxiliary { name, value } if *name == *SLOTS.as_bytes() => {
                 let states = core::str::from_utf8(&value).ok().and_then(SlotStates::from_text);
                 let states = states.ok_or(RdbError::Corrupt("auxiliary field"))?;
-                self.staged = states.slots_in_state(SlotState::Staged);
+                self.staged = states.hidden();
             }
             Record::Auxiliary { name, value } if *name == *COLOCATION.as_bytes() => {
                 let placement = core::str::from_utf8(&value).ok().and_then(Placement::from_text);

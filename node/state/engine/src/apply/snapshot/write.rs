@@ -21,7 +21,7 @@ use crate::apply::sessions;
 use crate::command::propagation::ReplicationBuffer;
 use crate::command::spec::Traits;
 use crate::command::{Args, Command};
-use crate::keyspace::migration::{SlotSet, SlotState};
+use crate::keyspace::migration::SlotSet;
 use crate::keyspace::rdb::{
     AUXILIARY, Compressor, DATABASE, Dialect, END, Format, IncrementalWriter, SIZES, SaveOptions,
     StepLimit, crc64, is_large, save_entry_header, save_length, save_string, save_value_with,
@@ -119,7 +119,7 @@ impl Engine {
     }
 
     fn slot_filter(&self) -> Option<SlotFilter> {
-        let staged = self.keyspace.slots().slots_in_state(SlotState::Staged);
+        let staged = self.keyspace.slots().hidden();
         (!staged.is_empty())
             .then(|| SlotFilter { staged, colocation: self.keyspace.colocation().clone() })
     }

@@ -11,6 +11,9 @@
 //!                                        └─ DROP ──▶ Dropped   the migration was canceled
 //! ```
 //!
+//! With standby sites, the source passes from `Sealed` through `Retained` (`RETAIN`) to `Dropped`.
+//! The keyspace treats a retained slot as a staged one.
+//!
 //! A shard's own log decides which slots it serves. `quoris.slots` changes the [`SlotState`]s,
 //! which are replicated state, and a command with a key in an unserved slot is rejected at apply
 //! time on every replica. `Served` does not imply ownership, which the topology decides before a

@@ -20,6 +20,9 @@ pub enum SlotState {
     Served,
     /// Source shard: ownership may have moved, so all access is rejected until that is decided.
     Sealed,
+    /// Source shard: ownership has moved. The keys are invisible like staged ones, and are kept
+    /// until the standby sites have the target's copy.
+    Retained,
     /// Target shard: the slot is being imported and is invisible to clients.
     Staged,
     /// The slot's keys were deleted after it was migrated away or its import was canceled.
@@ -27,13 +30,15 @@ pub enum SlotState {
 }
 
 impl SlotState {
-    const ALL: [SlotState; 4] = [Self::Served, Self::Sealed, Self::Staged, Self::Dropped];
+    const ALL: [SlotState; 5] =
+        [Self::Served, Self::Sealed, Self::Retained, Self::Staged, Self::Dropped];
 
     /// Returns the name used in snapshots.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Served => "served",
             Self::Sealed => "sealed",
+            Self::Retained => "retained",
             Self::Staged => "staged",
             Self::Dropped => "dropped",
         }
@@ -74,6 +79,8 @@ pub enum SlotChange {
     Stage,
     /// The source stops serving the slots.
     Seal,
+    /// The source hides the migrated slots.
+    Retain,
     /// The target takes over the slots, or the source resumes after a cancellation.
     Serve,
     /// The source deletes the migrated slots, or the target discards a canceled import.
@@ -83,7 +90,7 @@ pub enum SlotChange {
 impl SlotChange {
     /// Parses a transition name, ignoring case.
     pub fn parse(text: &[u8]) -> Option<SlotChange> {
-        let all = [Self::Stage, Self::Seal, Self::Serve, Self::Drop];
+        let all = [Self::Stage, Self::Seal, Self::Retain, Self::Serve, Self::Drop];
         all.into_iter().find(|change| text.eq_ignore_ascii_case(change.name().as_bytes()))
     }
 
@@ -91,6 +98,7 @@ impl SlotChange {
         match self {
             Self::Stage => "stage",
             Self::Seal => "seal",
+            Self::Retain => "retain",
             Self::Serve => "serve",
             Self::Drop => "drop",
         }
@@ -104,12 +112,13 @@ impl SlotChange {
         attempt: MigrationAttempt,
         holds_keys: bool,
     ) -> Result<Option<SlotState>, ()> {
-        use SlotState::{Dropped, Sealed, Served, Staged};
+        use SlotState::{Dropped, Retained, Sealed, Served, Staged};
         let is_same_attempt = slot.attempt == Some(attempt);
         let is_newer_attempt = slot.attempt.is_none_or(|last| attempt.supersedes(&last));
         match (self, slot.state) {
             (Self::Stage, Staged)
             | (Self::Seal, Sealed)
+            | (Self::Retain, Retained)
             | (Self::Serve, Served)
             | (Self::Drop, Dropped)
                 if is_same_attempt =>
@@ -120,8 +129,9 @@ impl SlotChange {
             (Self::Stage, Served) if is_newer_attempt && !holds_keys => Ok(Some(Staged)),
             (Self::Stage, Staged | Dropped) if is_newer_attempt => Ok(Some(Staged)),
             (Self::Seal, Served) if is_newer_attempt => Ok(Some(Sealed)),
-            (Self::Serve, Staged | Sealed) if is_same_attempt => Ok(Some(Served)),
-            (Self::Drop, Staged | Sealed) if is_same_attempt => Ok(Some(Dropped)),
+            (Self::Retain, Sealed) if is_same_attempt => Ok(Some(Retained)),
+            (Self::Serve, Staged | Sealed | Retained) if is_same_attempt => Ok(Some(Served)),
+            (Self::Drop, Staged | Sealed | Retained) if is_same_attempt => Ok(Some(Dropped)),
             _ => Err(()),
         }
     }
@@ -138,8 +148,8 @@ struct SlotRecord {
 /// Bitmaps of the slots that are not served, for fast lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UnservedSlots {
-    /// Staged, sealed and dropped slots.
     pub(crate) all: SlotSet,
+    /// Includes the retained slots.
     pub(crate) staged: SlotSet,
     pub(crate) sealed: SlotSet,
 }
@@ -178,6 +188,11 @@ impl SlotStates {
 
     pub fn slots_in_state(&self, state: SlotState) -> SlotSet {
         Slot::all().filter(|slot| self.state(*slot) == state).collect()
+    }
+
+    /// The staged and the retained slots, whose keys clients do not see.
+    pub fn hidden(&self) -> SlotSet {
+        self.unserved.as_ref().map(|unserved| unserved.staged.clone()).unwrap_or_default()
     }
 
     /// The slots that are in a state because of an attempt.
@@ -250,7 +265,7 @@ impl SlotStates {
             }) as u16;
             match record.state {
                 SlotState::Served => continue,
-                SlotState::Staged => unserved.staged.insert(slot),
+                SlotState::Staged | SlotState::Retained => unserved.staged.insert(slot),
                 SlotState::Sealed => unserved.sealed.insert(slot),
                 SlotState::Dropped => false,
             };
@@ -307,13 +322,16 @@ mod tests {
 
     #[test]
     fn transitions_match_the_state_diagram() {
-        use SlotChange::{Drop, Seal, Serve, Stage};
+        use SlotChange::{Drop, Retain, Seal, Serve, Stage};
 
         type Row = (&'static [(SlotChange, u64)], Result<SlotState, ()>);
         let table: &[Row] = &[
             (&[], Ok(SlotState::Served)),
             (&[(Seal, 1), (Drop, 1)], Ok(SlotState::Dropped)),
             (&[(Seal, 1), (Serve, 1)], Ok(SlotState::Served)),
+            (&[(Seal, 1), (Retain, 1), (Retain, 1)], Ok(SlotState::Retained)),
+            (&[(Seal, 1), (Retain, 1), (Drop, 1)], Ok(SlotState::Dropped)),
+            (&[(Seal, 1), (Retain, 1), (Serve, 1)], Ok(SlotState::Served)),
             (&[(Seal, 1), (Serve, 1), (Seal, 2)], Ok(SlotState::Sealed)),
             (&[(Stage, 1), (Serve, 1)], Ok(SlotState::Served)),
             (&[(Stage, 1), (Drop, 1), (Stage, 2)], Ok(SlotState::Staged)),

@@ -210,6 +210,8 @@ computed_metrics! {
     HAS_LEADER: gauge("quoris_has_leader", "1 if the node is, or is in contact with, a shard leader that has a quorum");
     FOLLOWER_UP: gauge("quoris_follower_up", "1 if the follower responds; reported by its leader");
     FOLLOWER_LAG: gauge("quoris_follower_lag", "Replication lag of the follower, in log entries");
+    STANDBYS_UP: gauge("quoris_standbys_up", "Nodes of the shard in a standby site that respond; reported by its leader");
+    STANDBY_LAG: gauge("quoris_standby_lag_seconds", "Age of the oldest write of the shard that no node of a standby site has");
     CERTIFICATE_EXPIRY: gauge(
         "quoris_certificate_expiry_timestamp_seconds",
         "Unix time at which the TLS certificate for clients expires"

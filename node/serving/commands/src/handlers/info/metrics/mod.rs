@@ -7,9 +7,12 @@ mod definitions;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
+use quoris_cluster::Cluster;
 use quoris_gateway::{CommandStats, host_and_port};
 use quoris_shard::KeyCount;
+use quoris_topology::Site;
 use quoris_topology::format::Liveness;
 use quoris_types::LogIndex;
 use quoris_types::latency::{Histogram, Stage};
@@ -18,7 +21,8 @@ use self::definitions::{
     BACKGROUND_STEP_MAX, BACKGROUND_TASK_TIME, CALLS, CERTIFICATE_EXPIRY, CLUSTER_FIELDS,
     COMMAND_DURATION, DB_EXPIRING, DB_KEYS, ERRORS, FAILED, FEED_BLOCKED, FEED_DROPPED,
     FEED_OUTBOX, FEED_STREAM, FEED_STREAM_MAX, FIELDS, FOLLOWER_LAG, FOLLOWER_UP, HAS_LEADER,
-    INSTANCE, IS_LEADER, LATENCIES, REJECTED, REQUEST_DURATION, STAGE_DURATION, UP,
+    INSTANCE, IS_LEADER, LATENCIES, REJECTED, REQUEST_DURATION, STAGE_DURATION, STANDBY_LAG,
+    STANDBYS_UP, UP,
 };
 pub use self::definitions::{Kind, Metric, all};
 use super::context::InfoContext;
@@ -60,6 +64,26 @@ pub enum Value {
         /// Upper bounds with their non-cumulative counts.
         buckets: Vec<(f64, u64)>,
     },
+}
+
+/// On a leader, returns each standby site with the number of the shard's nodes that respond there,
+/// and with their least lag.
+fn standby_sites(cluster: &Cluster) -> Vec<(Site, usize, Option<Duration>)> {
+    let (topology, lags) = (cluster.view.topology(), cluster.standbys.lags());
+    let shard = topology.shard(cluster.view.shard_id()).filter(|_| cluster.groups.is_leader());
+    let Some(shard) = shard else { return Vec::new() };
+    let describe = |site: &Site| {
+        let nodes = topology.replicas_in(shard, site);
+        let lag = nodes.clone().filter_map(|node| lags.get(&node).copied()).min();
+        let up = nodes.filter(|node| cluster.monitor.health_of(*node).liveness != Liveness::Failed);
+        (site.clone(), up.count(), lag)
+    };
+    topology
+        .sites()
+        .into_iter()
+        .filter(|site| *site != topology.primary_site())
+        .map(describe)
+        .collect()
 }
 
 /// All metrics of a node.
@@ -104,6 +128,11 @@ pub(crate) fn samples(server: &Server) -> Vec<Sample> {
             &label,
             Value::Number(log_len.entries_since(LogIndex(follower.offset)) as f64),
         );
+    }
+    for (site, up_count, lag) in standby_sites(&server.gateway.cluster) {
+        let label = [("site", site.as_str())];
+        add(&STANDBYS_UP, &label, Value::Number(up_count as f64));
+        lag.inspect(|lag| add(&STANDBY_LAG, &label, Value::Number(lag.as_secs_f64())));
     }
     if let Some(expiry_ms) = server.gateway.tls.certificate_expiry_ms() {
         add(&CERTIFICATE_EXPIRY, &[], Value::Number((expiry_ms / 1000) as f64));
